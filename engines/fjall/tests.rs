@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, options};
+use launcher::TIMEOUT;
 
 use super::*;
 use crate::journal::Scan;
@@ -288,7 +289,7 @@ fn what_is_written_to_tables_is_synced_before() {
         ends.len() as u64 - 1
     };
     let wait = |what: &str, done: &dyn Fn() -> bool| {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + TIMEOUT;
         while !done() {
             assert!(Instant::now() < deadline, "{what}");
             thread::yield_now();
@@ -485,7 +486,7 @@ fn journals_go_once_the_tables_hold_all_of_them() {
         batch.put(Table::Lease, (n % 5).to_be_bytes().to_vec(), value.clone());
         engine.commit(&batch, Durability::Buffered).unwrap();
     }
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         let journals = journal::list(&dir.path().join(FJALL)).unwrap();
         if journals.len() == 1 && journals[0].0 > 0 {
@@ -630,7 +631,7 @@ fn the_size_follows_the_files() {
     let dir = tempfile::tempdir().unwrap();
     // fjall flushes and compacts the small tables of our own tree asynchronously, so poll.
     let check = |engine: &Fjall| {
-        let deadline = Instant::now() + Duration::from_secs(60);
+        let deadline = Instant::now() + TIMEOUT;
         loop {
             let (size, files) = (engine.size().unwrap(), space::occupied(dir.path()).unwrap());
             if size.abs_diff(files) < 64 << 10 {
@@ -666,7 +667,7 @@ fn a_failed_flush_poisons_with_its_reason() {
     let tables = engine.shared.tables[position(Table::Key)].path().join("tables");
     let away = dir.path().join("away");
     fs::rename(&tables, &away).unwrap();
-    let deadline = Instant::now() + Duration::from_secs(60);
+    let deadline = Instant::now() + TIMEOUT;
     let mut n = 5;
     let error = loop {
         assert!(Instant::now() < deadline, "no commit has failed");
@@ -784,7 +785,7 @@ fn dropping_ends_all_threads() {
     }
     assert_eq!(names(), before + 3);
     drop(engine);
-    let deadline = Instant::now() + Duration::from_secs(10);
+    let deadline = Instant::now() + TIMEOUT;
     while names() != before {
         // A thread that has exited stays listed for a moment.
         assert!(Instant::now() < deadline, "{} threads are left", names() - before);

@@ -226,6 +226,8 @@ mod tests {
     fn release(file: &File) {
         let queue = roomy();
         queue.push(file.try_clone().unwrap());
+        // On a busy machine, a reader may take longer than the queue waits by itself.
+        queue.waiting.lock().as_mut().unwrap()[0].deadline += launcher::TIMEOUT;
         queue.work(|_| ());
     }
 
@@ -304,11 +306,10 @@ mod tests {
         let (dir, file) = filled();
         fs::remove_file(dir.path().join("file")).unwrap();
         drop(DeferredDelete::new(file.try_clone().unwrap()));
-        let deadline = Instant::now() + Duration::from_secs(60);
-        while length(&file) > 0 {
-            assert!(Instant::now() < deadline, "the file keeps its space");
-            thread::sleep(Duration::from_millis(5));
-        }
+        launcher::wait_for("the space of the file", || match length(&file) {
+            0 => Ok(()),
+            bytes => Err(format!("it keeps {bytes} bytes")),
+        });
     }
 
     #[test]

@@ -546,7 +546,7 @@ mod tests {
             response
         };
         for response in Vec::from_iter((0..requests).map(send)) {
-            let response = timeout(NO_LIMIT, response).await.unwrap().unwrap();
+            let response = timeout(launcher::TIMEOUT, response).await.unwrap().unwrap();
             assert_eq!(response.headers()["length"], bytes.to_string());
         }
         writes.load(Ordering::Relaxed) - before

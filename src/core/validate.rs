@@ -355,7 +355,6 @@ mod tests {
 
     /// Quadratic work on a request of the maximum size would block other clients for minutes.
     #[test]
-    #[expect(clippy::disallowed_types)]
     fn a_transaction_full_of_deletes_and_puts_is_checked_at_once() {
         let delete = |n: usize| {
             let (key, range_end) = (format!("a{n:07}"), format!("a{n:07}x"));
@@ -376,9 +375,11 @@ mod tests {
         let deletes = (0..20).map(|n| branch(n * 1600, &delete));
         let puts = (0..20).map(|n| branch(n * 1600, &put));
         let ops = deletes.chain(puts).collect();
-        let started = std::time::Instant::now();
+        // CPU time does not grow while the machine runs other processes.
+        let cpu_seconds = || nix::time::ClockId::CLOCK_THREAD_CPUTIME_ID.now().unwrap().tv_sec();
+        let before = cpu_seconds();
         assert_eq!(check(ops), Ok(()));
-        assert!(started.elapsed() < std::time::Duration::from_secs(30));
+        assert!(cpu_seconds() - before < 30);
     }
 
     #[test]

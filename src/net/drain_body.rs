@@ -115,7 +115,7 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn who_is_answered_early_may_finish_the_request() {
         let (client, refused) = request(false);
         drop(refused);

@@ -130,7 +130,7 @@ mod tests {
         while let Ok(accepted) = timeout(HEAD_START, TcpStream::connect(address)).await {
             waiting.push(accepted.unwrap());
         }
-        let reached = timeout(Duration::from_secs(60), connect("localhost", address.port())).await;
+        let reached = timeout(launcher::TIMEOUT, connect("localhost", address.port())).await;
         let reached = reached.expect("the other address is tried").unwrap();
         assert_eq!(reached.peer_addr().unwrap(), alive.local_addr().unwrap());
     }

@@ -382,6 +382,7 @@ impl Security {
 mod tests {
     use std::sync::Arc;
 
+    use launcher::TIMEOUT;
     use pki::{Authority, Issued, Leaf, replace};
     use quorate_config::Config;
     use quorate_telemetry::metrics::Metrics;
@@ -393,8 +394,6 @@ mod tests {
     use tokio_rustls::TlsConnector;
 
     use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(20);
 
     /// Returns the TLS settings of a server that requires client certificates from `ca`.
     fn secured(ca: &Authority, dir: &tempfile::TempDir, checks_address: bool) -> ListenerTls {
@@ -482,14 +481,16 @@ mod tests {
         let (ca, dir) = (Authority::new("the root"), tempfile::TempDir::new().unwrap());
         let alice = ca.issue(&Leaf::client("alice"));
         let mut secured = secured(&ca, &dir, false);
-        secured.handshakes = Handshakes::new(4, TIMEOUT);
+        secured.handshakes = Handshakes::new(4, 4 * TIMEOUT);
         let security = Security::Tls(secured.clone());
         let mut silent = Vec::new();
         for _ in 0..12 {
             let (dialled, socket, remote) = pair().await;
             let security = security.clone();
             let ended =
-                tokio::spawn(async move { security.open(socket, remote, TIMEOUT).await.is_some() });
+                tokio::spawn(
+                    async move { security.open(socket, remote, 4 * TIMEOUT).await.is_some() },
+                );
             silent.push((dialled, ended));
         }
         let opened = open(&security, client(&ca, &alice)).await;
@@ -497,7 +498,7 @@ mod tests {
         assert!(secured.handshakes.under_way() <= 4);
         // All but the newest handshakes were aborted, long before their timeout.
         for (_, ended) in silent.drain(..8) {
-            let ended = tokio::time::timeout(TIMEOUT / 2, ended).await;
+            let ended = tokio::time::timeout(TIMEOUT, ended).await;
             assert!(!ended.expect("it gave way").unwrap());
         }
         for (_, ended) in silent {

@@ -37,8 +37,8 @@ async fn ask<Q, R>(method: Method<Q, R>, end: &'static [u8]) -> [Result<Bytes, C
     // A put and a range have the key in the same field.
     let request = frame::encoded(&pb::RangeRequest { key: KEY.into(), ..Default::default() });
     let (one, two) = (ending(end).await, ending(end).await);
-    let own = client(Options::default(), &[&one]).unary(method.into(), request.clone()).await;
-    let client = client(Options::default(), &[&two]);
+    let own = client(unhurried(), &[&one]).unary(method.into(), request.clone()).await;
+    let client = client(unhurried(), &[&two]);
     [own, client.forward(method.into(), &HeaderMap::new(), request).await]
 }
 
@@ -92,7 +92,7 @@ async fn writes_go_on_when_a_server_ends_its_connection_in_order() {
         let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
         let connections = Arc::<AtomicU32>::default();
         tokio::spawn(serve_watches(listener, connections.clone()));
-        let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
+        let client = Client::new(Dialer::new(unhurried()).unwrap(), vec![endpoint]);
         let watch = client.stream(methods::WATCH).await.unwrap();
         while connections.load(Ordering::Relaxed) < 2 {
             let (put, headers) = (frame::encoded(&put()), HeaderMap::new());
@@ -110,7 +110,7 @@ async fn an_answer_counts_although_the_server_closed_the_stream_before_the_reque
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
     tokio::spawn(serve_watches(listener, Arc::default()));
-    let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
+    let client = Client::new(Dialer::new(unhurried()).unwrap(), vec![endpoint]);
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     // The responses to two later calls prove that the stream's reset has arrived.
     for _ in 0..2 {

@@ -8,10 +8,11 @@ use std::time::{Duration, Instant};
 use bytes::{Bytes, BytesMut};
 use h2::server::SendResponse;
 use http::{HeaderMap, Request, Response};
+use launcher::TIMEOUT;
 use prost::Message;
 use quorate_net::tls::{AllowedNames, Pair, Policy, ServerSettings, Source};
 use quorate_proto::etcdserverpb as pb;
-use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpListener;
 
 use super::*;
@@ -158,6 +159,11 @@ async fn hanging() -> Endpoint {
     endpoint
 }
 
+/// Returns the default options, with a time limit that a busy machine does not reach.
+fn unhurried() -> Options {
+    Options { dial_timeout: TIMEOUT, ..Options::default() }
+}
+
 fn client(options: Options, servers: &[&Server]) -> Client {
     let endpoints = servers.iter().map(|server| server.endpoint()).collect();
     Client::new(Dialer::new(options).unwrap(), endpoints)
@@ -172,7 +178,7 @@ async fn calls_of_many_tasks_carry_messages_limits_and_headers() {
     let server = Server::start(None, |asked| {
         assert_eq!(asked.path, "/etcdserverpb.KV/Put");
         assert_eq!(asked.header("content-type"), Some("application/grpc"));
-        assert_eq!(asked.header("grpc-timeout"), Some("20000000u"));
+        assert_eq!(asked.header("grpc-timeout"), Some("3600000m"));
         assert_eq!(asked.header("hasleader"), Some("true"));
         let request = pb::PutRequest::decode(asked.message.clone()).unwrap();
         let header = pb::ResponseHeader { revision: request.lease, ..Default::default() };
@@ -181,8 +187,8 @@ async fn calls_of_many_tasks_carry_messages_limits_and_headers() {
     .await;
     let mut headers = HeaderMap::new();
     headers.insert("hasleader", "true".parse().unwrap());
-    let call_timeout = Some(Duration::from_secs(20));
-    let client = client(Options { headers, call_timeout, ..Options::default() }, &[&server]);
+    let call_timeout = Some(Duration::from_secs(3600));
+    let client = client(Options { headers, call_timeout, ..unhurried() }, &[&server]);
     let mut calls = tokio::task::JoinSet::new();
     for lease in 0..50 {
         let client = client.clone();
@@ -203,7 +209,7 @@ async fn a_failure_has_code_text_and_endpoint() {
         _ => Answer::Silence,
     })
     .await;
-    let patient = client(Options::default(), &[&server]);
+    let patient = client(unhurried(), &[&server]);
     let failed = patient.call(methods::PUT, &put()).await.unwrap_err();
     assert_eq!((failed.error.code(), &*failed.error.message()), (8, "etcdserver: mvcc: no space"));
     assert_eq!(
@@ -213,7 +219,7 @@ async fn a_failure_has_code_text_and_endpoint() {
     let failed = patient.call(methods::RANGE, &pb::RangeRequest::default()).await.unwrap_err();
     assert!(matches!(failed.error, CallError::Malformed(_)), "{failed}");
     let call_timeout = Some(Duration::from_millis(50));
-    let hasty = client(Options { call_timeout, ..Options::default() }, &[&server]);
+    let hasty = client(Options { call_timeout, ..unhurried() }, &[&server]);
     let failed = hasty.call(methods::STATUS, &pb::StatusRequest {}).await.unwrap_err();
     assert!(matches!(failed.error, CallError::Late(_)), "{failed}");
     assert_eq!(failed.error.code(), 4);
@@ -228,7 +234,7 @@ async fn a_stream_carries_messages_until_the_server_ends_it() {
         Answer::Messages(vec![part("a"), part("b")])
     })
     .await;
-    let client = client(Options::default(), &[&server]);
+    let client = client(unhurried(), &[&server]);
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
     stream.finish();
@@ -244,7 +250,7 @@ async fn a_stream_carries_messages_until_the_server_ends_it() {
 async fn a_stream_to_a_server_that_hangs_is_broken() {
     let time = Duration::from_millis(20);
     let keep_alive = Some(KeepAlive { every: time, timeout: time });
-    let dialer = Dialer::new(Options { keep_alive, ..Options::default() }).unwrap();
+    let dialer = Dialer::new(Options { keep_alive, ..unhurried() }).unwrap();
     let client = Client::new(dialer, vec![hanging().await]);
     let mut stream = client.stream(methods::WATCH).await.unwrap();
     assert!(stream.next().await.unwrap_err().connection_lost());
@@ -254,25 +260,30 @@ async fn a_stream_to_a_server_that_hangs_is_broken() {
 async fn a_call_to_a_server_that_hangs_fails() {
     let time = Duration::from_millis(20);
     let keep_alive = Some(KeepAlive { every: time, timeout: time });
-    let dialer = Dialer::new(Options { keep_alive, ..Options::default() }).unwrap();
+    let dialer = Dialer::new(Options { keep_alive, ..unhurried() }).unwrap();
     let client = Client::new(dialer, vec![hanging().await]);
     let put = put();
-    let failed = tokio::time::timeout(Duration::from_secs(20), client.call(methods::PUT, &put));
+    let failed = tokio::time::timeout(TIMEOUT, client.call(methods::PUT, &put));
     let failed = failed.await.expect("the call waits for ever").unwrap_err();
     assert!(failed.error.connection_lost(), "{failed}");
 }
 
 #[tokio::test]
 async fn a_server_that_only_accepts_connections_gets_no_call() {
-    // The kernel accepts the connection, but nothing reads from it.
+    // This server never answers the client's handshake.
     let hangs = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let able = Server::start(None, |_| message(&pb::PutResponse::default())).await;
     let hanging = hangs.local_addr().unwrap().to_string().parse().unwrap();
-    let options = Options { dial_timeout: Duration::from_secs(1), ..Options::default() };
-    let client = Client::new(Dialer::new(options).unwrap(), vec![hanging, able.endpoint()]);
-    let put = put();
-    let done = tokio::time::timeout(Duration::from_secs(20), client.call(methods::PUT, &put));
-    done.await.expect("the call waits for ever").unwrap();
+    let client = Client::new(Dialer::new(unhurried()).unwrap(), vec![hanging, able.endpoint()]);
+    let call = tokio::spawn(async move { client.call(methods::PUT, &put()).await });
+    let (mut silent, _) = hangs.accept().await.unwrap();
+    silent.read_u8().await.unwrap();
+    // Only the first dial runs out of time.
+    tokio::time::pause();
+    tokio::time::advance(unhurried().dial_timeout).await;
+    tokio::time::resume();
+    let done = tokio::time::timeout(TIMEOUT, call).await;
+    done.expect("the call waits for ever").unwrap().unwrap();
 }
 
 #[tokio::test]
@@ -280,8 +291,8 @@ async fn zero_is_no_time_limit() {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
     let zero = Duration::ZERO;
-    let keep_alive = Some(KeepAlive { every: Duration::from_secs(20), timeout: zero });
-    let options = Options { dial_timeout: zero, keep_alive, ..Options::default() };
+    let keep_alive = Some(KeepAlive { every: TIMEOUT, timeout: zero });
+    let options = Options { dial_timeout: zero, keep_alive, ..unhurried() };
     let dialer = Dialer::new(options).unwrap();
     assert!(!dialer.options().keep_alive.unwrap().timeout.is_zero());
     let client = Client::new(dialer, vec![endpoint]);
@@ -316,14 +327,14 @@ async fn a_stream_ends_with_its_handle_also_if_the_server_allows_no_other() {
             ended = std::future::poll_fn(|cx| respond.poll_reset(cx)) => ended.unwrap(),
         }
     });
-    let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
+    let client = Client::new(Dialer::new(unhurried()).unwrap(), vec![endpoint]);
     let mut first = client.stream(methods::WATCH).await.unwrap();
     first.next().await.unwrap_err();
     drop(first);
     let second = client.stream(methods::WATCH).await.unwrap();
     open.await.unwrap();
     drop(second);
-    let ended = tokio::time::timeout(Duration::from_secs(20), server).await;
+    let ended = tokio::time::timeout(TIMEOUT, server).await;
     assert_eq!(ended.expect("the stream is still open").unwrap(), h2::Reason::CANCEL);
 }
 
@@ -348,7 +359,7 @@ async fn a_token_that_is_refused_is_renewed_once_for_all() {
         }
     })
     .await;
-    let user = |text: &str| Options { credentials: text.parse().ok(), ..Options::default() };
+    let user = |text: &str| Options { credentials: text.parse().ok(), ..unhurried() };
     let dialer = Dialer::new(user("alice:secret")).unwrap();
     let connection = Connection::open(&dialer, server.endpoint()).await.unwrap();
     let mut channels = [connection.channel(), connection.channel()];
@@ -373,7 +384,7 @@ async fn a_call_is_repeated_when_users_have_changed_meanwhile() {
         _ => Answer::Status(3, "etcdserver: invalid auth token"),
     })
     .await;
-    let client = client(Options::default(), &[&server]);
+    let client = client(unhurried(), &[&server]);
     client.call(methods::PUT, &put()).await.unwrap();
     // Without credentials, the client cannot get a new token.
     client.call(methods::PUT, &put()).await.unwrap_err();
@@ -386,7 +397,7 @@ async fn calls_that_wait_for_a_connection_share_its_failure() {
     let endpoint = listener.local_addr().unwrap().to_string().parse().unwrap();
     let time = Duration::from_millis(100);
     let security = Security { insecure_skip_tls_verify: true, ..Security::default() };
-    let options = Options { security, dial_timeout: time, ..Options::default() };
+    let options = Options { security, dial_timeout: time, ..unhurried() };
     let client = Client::new(Dialer::new(options).unwrap(), vec![endpoint]);
     let mut calls = tokio::task::JoinSet::new();
     for _ in 0..10 {
@@ -412,7 +423,7 @@ async fn numbered(number: i64) -> Server {
 #[tokio::test]
 async fn calls_are_spread_and_a_failed_endpoint_is_left_out_until_it_is_back() {
     let (one, two) = (numbered(1).await, numbered(2).await);
-    let client = client(Options::default(), &[&one, &two]);
+    let client = client(unhurried(), &[&one, &two]);
     let ask = async || {
         client.call(methods::STATUS, &pb::StatusRequest {}).await.expect("a server answers").db_size
     };
@@ -426,7 +437,7 @@ async fn calls_are_spread_and_a_failed_endpoint_is_left_out_until_it_is_back() {
     let listener = TcpListener::bind(("127.0.0.1", port)).await.unwrap();
     let handler = |_: &Asked| message(&pb::StatusResponse { db_size: 3, ..Default::default() });
     let _back = Server::on(listener, None, Arc::new(handler));
-    let deadline = Instant::now() + Duration::from_secs(20);
+    let deadline = Instant::now() + TIMEOUT;
     while ask().await != 3 {
         assert!(Instant::now() < deadline, "the endpoint is never tried again");
         tokio::time::sleep(Duration::from_millis(50)).await;
@@ -437,7 +448,7 @@ async fn calls_are_spread_and_a_failed_endpoint_is_left_out_until_it_is_back() {
 async fn a_write_after_a_restart_of_the_server_has_a_new_connection() {
     let answer = |_: &Asked| message(&pb::PutResponse::default());
     let server = Server::start(None, answer).await;
-    let client = client(Options::default(), &[&server]);
+    let client = client(unhurried(), &[&server]);
     client.call(methods::PUT, &put()).await.unwrap();
     // A stream that broke with the old connection must not keep that connection in use.
     let _watch = client.stream(methods::WATCH).await.unwrap();
@@ -461,7 +472,7 @@ async fn a_channel_connects_again_although_another_has_logged_in() {
     };
     let server = Server::start(None, answer).await;
     let credentials = Some(Credentials::new("alice", "secret"));
-    let dialer = Dialer::new(Options { credentials, ..Options::default() }).unwrap();
+    let dialer = Dialer::new(Options { credentials, ..unhurried() }).unwrap();
     let connection = Connection::open(&dialer, server.endpoint()).await.unwrap();
     let mut channel = connection.channel();
     connection.renew_token(0).await.unwrap();
@@ -485,7 +496,7 @@ async fn a_write_that_may_have_been_executed_is_not_repeated() {
         })
     };
     let (one, two) = (counting().await, counting().await);
-    let client = client(Options::default(), &[&one, &two]);
+    let client = client(unhurried(), &[&one, &two]);
     assert_eq!(client.call(methods::PUT, &put()).await.unwrap_err().error.code(), 14);
     assert_eq!(asked.load(Ordering::Relaxed), 1);
     let range = pb::RangeRequest::default();
@@ -502,7 +513,7 @@ async fn a_write_that_a_server_has_refused_to_look_at_goes_to_another() {
     ] {
         let refusing = Server::start(None, move |_| Answer::Status(code, text)).await;
         let able = Server::start(None, |_| message(&pb::PutResponse::default())).await;
-        let client = client(Options::default(), &[&refusing, &able]);
+        let client = client(unhurried(), &[&refusing, &able]);
         client.call(methods::PUT, &put()).await.unwrap();
     }
 }
@@ -525,7 +536,7 @@ async fn a_call_is_marked_only_while_there_is_another_server_to_ask() {
             };
             all.push(Server::start(None, cut_off).await);
         }
-        let client = client(Options::default(), &all.iter().collect::<Vec<_>>());
+        let client = client(unhurried(), &all.iter().collect::<Vec<_>>());
         client.call(methods::PUT, &put()).await.unwrap();
         assert_eq!(*marks.lock().unwrap(), expected);
     }
@@ -559,7 +570,7 @@ async fn tls_proves_both_sides() {
     let user = ca.issue(&Leaf::client("alice")).write(dir.path(), "alice");
     replace(&dir.path().join("other.crt"), other.pem.as_bytes());
     let ask = async |security: Security| {
-        let client = client(Options { security, ..Options::default() }, &[&server]);
+        let client = client(Options { security, ..unhurried() }, &[&server]);
         client.call(methods::PUT, &put()).await.map_err(|error| error.to_string())
     };
     let good = Security {
@@ -579,7 +590,7 @@ async fn tls_proves_both_sides() {
     let nobody = Security { cert: Default::default(), key: Default::default(), ..good };
     // The server rejects a client without a certificate after the handshake, before it accepts any
     // request.
-    let client = client(Options { security: nobody, ..Options::default() }, &[&server]);
+    let client = client(Options { security: nobody, ..unhurried() }, &[&server]);
     let refused = client.call(methods::PUT, &put()).await.unwrap_err();
     assert!(matches!(refused.error, CallError::Connect(_)), "{refused}");
     assert!(ask(Security::default()).await.is_err(), "it speaks no TLS");

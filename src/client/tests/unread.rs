@@ -1,6 +1,5 @@
 //! Tests with streams that the caller does not read.
 
-use tokio::io::AsyncReadExt;
 use tokio::net::TcpStream;
 
 use super::*;
@@ -21,7 +20,7 @@ async fn streams_for_slow_readers_do_not_hold_up_each_other() {
     let long = pb::SnapshotResponse { blob: vec![0; 9 << 20].into(), ..Default::default() };
     let long = frame::encoded(&long);
     let server = Server::start(None, move |_| Answer::Messages(vec![long.clone()])).await;
-    let dialer = Dialer::new(Options::default()).unwrap().for_slow_readers();
+    let dialer = Dialer::new(unhurried()).unwrap().for_slow_readers();
     let client = Client::new(dialer, vec![server.endpoint()]);
     let mut unread = Vec::new();
     for _ in 0..8 {
@@ -34,7 +33,7 @@ async fn streams_for_slow_readers_do_not_hold_up_each_other() {
     let mut stream = client.stream(methods::SNAPSHOT).await.unwrap();
     stream.send_message(&pb::SnapshotRequest {}).unwrap();
     stream.finish();
-    let read = tokio::time::timeout(Duration::from_secs(20), stream.message()).await;
+    let read = tokio::time::timeout(TIMEOUT, stream.message()).await;
     assert_eq!(read.unwrap().unwrap().unwrap().blob.len(), 9 << 20);
 }
 
@@ -58,7 +57,7 @@ async fn many_short_messages_can_wait() {
         read_until(&mut socket, b"\0\0\x08\x06\x01\0\0\0\0the last").await;
         socket
     });
-    let client = Client::new(Dialer::new(Options::default()).unwrap(), vec![endpoint]);
+    let client = Client::new(Dialer::new(unhurried()).unwrap(), vec![endpoint]);
     let mut stream = client.stream(methods::WATCH).await.unwrap();
     let request = pb::RangeRequest { key: KEY.into(), ..Default::default() };
     stream.send(frame::encoded(&request)).unwrap();

@@ -3,6 +3,7 @@
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use launcher::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 
@@ -67,6 +68,11 @@ fn answer(status: &str, headers: &str, body: &str) -> String {
     format!("HTTP/1.1 {status}\r\ncontent-length: {length}\r\n{headers}\r\n{body}")
 }
 
+/// Returns the default options, with time limits that a busy machine does not reach.
+fn unhurried() -> Options {
+    Options { dial_timeout: TIMEOUT, call_timeout: Some(TIMEOUT), ..Options::default() }
+}
+
 fn client(options: &Options, servers: &[&Server]) -> Client {
     Client::new(options, servers.iter().map(|server| server.endpoint()).collect()).unwrap()
 }
@@ -85,7 +91,7 @@ async fn a_key_is_written_and_read_with_the_index_of_the_tree() {
     );
     let server = Server::start(&[&created, &missing, &answer("200 OK", "", "<html>")]).await;
     let credentials = Some(Credentials::new("me", "secret"));
-    let keys = Keys::new(client(&Options { credentials, ..Options::default() }, &[&server]));
+    let keys = Keys::new(client(&Options { credentials, ..unhurried() }, &[&server]));
     let response = keys.create("a", "x y").await.unwrap();
     let node = response.node.unwrap();
     assert_eq!((&*node.key, &*node.value, node.created_index), ("/a", "x y", 7));
@@ -114,7 +120,7 @@ async fn a_failed_server_is_replaced_unless_a_write_may_have_been_executed() {
     let good = answer("200 OK", "", r#"{"action":"get","node":{"key":"/a","value":"1"}}"#);
     let bad = Server::start(&[&down, &late]).await;
     let well = Server::start(&[&good, &good, &late]).await;
-    let client = client(&Options::default(), &[&bad, &well]);
+    let client = client(&unhurried(), &[&bad, &well]);
     let keys = Keys::new(client.clone());
     assert_eq!(keys.get("a").await.unwrap().node.unwrap().value, "1");
     keys.get("a").await.unwrap();
@@ -136,7 +142,7 @@ async fn silence_and_absence_are_failures_of_the_endpoint() {
     let silent = Server::start(&[]).await;
     let closed = TcpListener::bind("127.0.0.1:0").await.unwrap().local_addr().unwrap();
     let call_timeout = Some(Duration::from_millis(100));
-    let options = Options { call_timeout, ..Options::default() };
+    let options = Options { call_timeout, ..unhurried() };
     let endpoints = vec![closed.to_string().parse().unwrap(), silent.endpoint()];
     let keys = Keys::new(Client::new(&options, endpoints).unwrap());
     let Err(Error::Unavailable(failures)) = keys.get("a").await else { panic!("it was answered") };
@@ -152,7 +158,7 @@ async fn a_watch_goes_on_behind_the_last_change() {
     let empty = answer("200 OK", "X-Etcd-Index: 4\r\n", "");
     let server = Server::start(&[&empty, &event(9), &event(11)]).await;
     // The call timeout does not apply to a watch.
-    let options = Options { call_timeout: Some(Duration::ZERO), ..Options::default() };
+    let options = Options { call_timeout: Some(Duration::ZERO), ..unhurried() };
     let mut watch = Keys::new(client(&options, &[&server])).watch("/a", true, 0);
     for index in [9, 11] {
         assert_eq!(watch.next().await.unwrap().node.unwrap().modified_index, index);
@@ -176,7 +182,7 @@ async fn redirects_are_followed_and_the_password_stays_with_its_server() {
     let answers: Vec<&str> = [&within, &away].into_iter().map(String::as_str).collect();
     let first = Server::start(&[answers, vec![&round; 11]].concat()).await;
     let credentials = Some(Credentials::new("me", "secret"));
-    let keys = Keys::new(client(&Options { credentials, ..Options::default() }, &[&first]));
+    let keys = Keys::new(client(&Options { credentials, ..unhurried() }, &[&first]));
     keys.write("a", &Write::default()).await.unwrap();
     let (asked, elsewhere) = (first.asked(), last.asked());
     assert!(asked[1].starts_with("PUT /clean HTTP/1.1\r\n"), "{}", asked[1]);
@@ -193,7 +199,7 @@ async fn a_proxy_makes_requests_itself_and_connects_for_tls() {
     let denied = "HTTP/1.1 403 Forbidden\r\n\r\n";
     let proxy = Server::start(&[&good, denied]).await;
     let address = format!("me:secret@127.0.0.1:{}", proxy.port);
-    let options = Options { proxy: Some(address.parse().unwrap()), ..Options::default() };
+    let options = Options { proxy: Some(address.parse().unwrap()), ..unhurried() };
     let at =
         |endpoint: &str| Keys::new(Client::new(&options, vec![endpoint.parse().unwrap()]).unwrap());
     at("http://far.test:80").get("a").await.unwrap();
@@ -215,7 +221,7 @@ async fn members_and_users_answer_with_messages() {
     let gone = answer("410 Gone", "", r#"{"message":"Member permanently removed: ab"}"#);
     let odd = answer("418 I'm a teapot", "", "short and stout");
     let server = Server::start(&[&list, &gone, &odd]).await;
-    let client = client(&Options::default(), &[&server]);
+    let client = client(&unhurried(), &[&server]);
     let members = Request::new(http::Method::GET, "/v2/members");
     let listed: serde_json::Value = client.call(&members).await.unwrap();
     assert_eq!(listed["members"][0]["id"], "ab");

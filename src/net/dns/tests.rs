@@ -6,10 +6,14 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use hickory_resolver::proto::op::{Message, OpCode, ResponseCode};
 use hickory_resolver::proto::rr::Record;
 use hickory_resolver::proto::rr::rdata::{CNAME, PTR, SRV};
+use launcher::TIMEOUT;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, UdpSocket};
 
 use super::*;
+
+/// The timeout of a query that has to be answered. It is longer than a test waits.
+const LONG_TIMEOUT_S: u32 = 2 * TIMEOUT.as_secs() as u32;
 
 /// The records of a name, of all types.
 type Answer = Result<Vec<RData>, ResponseCode>;
@@ -76,6 +80,7 @@ async fn server(serves: Serves, zone: impl Fn(&str) -> Answer + Send + 'static) 
 fn resolver(servers: &[SocketAddr], hosts: &str, resolv_conf: &str) -> Resolver {
     let mut config = Config::parse(hosts.into(), &format!("search .\n{resolv_conf}"), "");
     config.servers = servers.into();
+    config.options.timeout = LONG_TIMEOUT_S;
     Resolver { config }
 }
 
@@ -96,7 +101,8 @@ fn shown<T: ToString>(items: impl IntoIterator<Item = T>) -> Vec<String> {
 }
 
 async fn ips(resolver: &Resolver, host: &str) -> Vec<String> {
-    shown(resolver.addresses(host).await.unwrap().iter().map(SocketAddr::ip))
+    let found = tokio::time::timeout(TIMEOUT, resolver.addresses(host)).await;
+    shown(found.expect("an answer in time").unwrap().iter().map(SocketAddr::ip))
 }
 
 #[test]
@@ -226,7 +232,11 @@ async fn the_next_server_answers_for_one_that_fails() {
         (server(Serves::Udp, |_| Err(ResponseCode::ServFail)).await, "server misbehaving"),
     ] {
         assert_eq!(ips(&resolver(&[bad, good], "", ""), "m").await, ["10.0.0.1"], "{error}");
-        let alone = resolver(&[bad], "", "options timeout:1").addresses("m").await.unwrap_err();
+        let mut alone = resolver(&[bad], "", "");
+        if error == "i/o timeout" {
+            alone.config.options.timeout = 1;
+        }
+        let alone = alone.addresses("m").await.unwrap_err();
         assert!(alone.to_string().starts_with(&format!("lookup m on {bad}: {error}")), "{alone}");
     }
 }
@@ -242,7 +252,8 @@ async fn the_c_library_is_asked_only_for_other_sources_and_not_after_a_timeout()
         [(unaware, mdns, true), (unaware, plain, false), (silent, mdns, false)]
     {
         // Only the C library sees the machine's hosts file, because the resolver gets an empty one.
-        let mut config = Config::parse(String::new(), "search .\noptions timeout:1", nsswitch);
+        let mut config = Config::parse(String::new(), "search .", nsswitch);
+        config.options.timeout = if server == silent { 1 } else { LONG_TIMEOUT_S };
         config.servers = vec![server];
         let resolver = Resolver { config };
         let found = tokio::join!(resolver.addresses("localhost"), resolver.names(ip("127.0.0.1")));
@@ -254,10 +265,7 @@ async fn the_c_library_is_asked_only_for_other_sources_and_not_after_a_timeout()
 async fn a_host_without_ipv6_does_not_wait_out_a_dead_first_server() {
     let dead = server(Serves::Tcp, |_| Ok(Vec::new())).await;
     let standby = server(Serves::Udp, |_| Ok(vec![ip("10.0.0.1").into()])).await;
-    let mut resolver = resolver(&[dead, standby], "", "");
-    resolver.config.options.timeout = 3600;
-    let found = tokio::time::timeout(Duration::from_secs(60), ips(&resolver, "m")).await;
-    assert_eq!(found.unwrap(), ["10.0.0.1"]);
+    assert_eq!(ips(&resolver(&[dead, standby], "", ""), "m").await, ["10.0.0.1"]);
 }
 
 #[tokio::test]

@@ -255,8 +255,7 @@ fn hyper_stays_in_step() {
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let bounded = async {
-            let patience = std::time::Duration::from_secs(30);
-            tokio::time::timeout(patience, work).await.expect("requests in time");
+            tokio::time::timeout(launcher::TIMEOUT, work).await.expect("requests in time");
         };
         runtime.expect("a runtime starts").block_on(bounded);
     }

@@ -128,13 +128,13 @@ async fn a_lease_outlives_a_member_that_hangs() {
         Ok(encoded(&pb::LeaseKeepAliveResponse { id, ttl: 9, ..Default::default() }))
     })
     .await;
-    // The first member never answers.
-    members[1].0.may_answer.add_permits(1);
+    // The first member never answers. If the second is slow, the proxy asks both again.
+    members[1].0.may_answer.add_permits(1 << 20);
     let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.unwrap();
     stream.send_message(&pb::LeaseKeepAliveRequest { id: 5 }).unwrap();
     let reply = timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
     assert_eq!((reply.id, reply.ttl), (5, 9));
-    assert_eq!(members[0].0.calls.load(Ordering::Relaxed), 1, "it was asked first");
+    assert_ne!(members[0].0.calls.load(Ordering::Relaxed), 0, "it was asked first");
 }
 
 #[tokio::test]
@@ -185,7 +185,9 @@ impl Service for Named {
 async fn metrics_are_those_of_the_members_of_now() {
     let (proxy, ..) = proxied(1, |_, _| panic!("nobody asks this member")).await;
     let address = start(&Threads::start().unwrap(), Named("new")).await;
-    let dialer = Dialer::new(quorate_client::Options::default()).unwrap();
+    let dialer =
+        Dialer::new(quorate_client::Options { dial_timeout: TIMEOUT, ..Default::default() })
+            .unwrap();
     let upstreams = &proxy.0.upstreams[0];
     upstreams.replace(&dialer, &[address.parse().unwrap()]);
     let request = Request::builder().uri("/metrics").body(()).unwrap();

@@ -1,15 +1,11 @@
 //! Servers and clients on this machine, for tests.
 
-use std::time::Duration;
-
-use quorate_client::{Client, Dialer};
+pub(crate) use launcher::TIMEOUT;
+use quorate_client::{Client, Dialer, Options};
 
 use super::server::{ServerOptions, Service, serve};
 use crate::connection_limit::ConnectionLimit;
 use crate::threads::Threads;
-
-/// The time after which a test gives up.
-pub(crate) const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Starts a server on a free port, and returns its address.
 pub(crate) async fn start(threads: &Threads, service: impl Service) -> String {
@@ -26,6 +22,6 @@ pub(crate) async fn start(threads: &Threads, service: impl Service) -> String {
 }
 
 pub(crate) fn client(address: &str) -> Client {
-    let dialer = Dialer::new(quorate_client::Options::default()).unwrap();
+    let dialer = Dialer::new(Options { dial_timeout: TIMEOUT, ..Options::default() }).unwrap();
     Client::new(dialer, vec![address.parse().unwrap()])
 }

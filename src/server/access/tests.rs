@@ -297,7 +297,7 @@ fn the_first_credential_counts_whatever_it_is() {
 #[test]
 fn a_token_of_a_login_that_is_not_applied_here_is_looked_for_once_this_member_is_up_to_date() {
     actix::System::new().block_on(async {
-        let guarded = guarded_within(true, Duration::from_secs(60));
+        let guarded = guarded_within(true, launcher::TIMEOUT);
         let (access, member) = (&guarded.access, &guarded.access.member);
         let ask = |token: String| {
             let access = access.clone();
@@ -438,7 +438,7 @@ fn signing() -> Guarded {
     };
     let clock = Box::new(SystemClock::default());
     let tokens = Tokens::new(&AuthToken::Jwt(options), TIMEOUT, clock).unwrap();
-    let silent = silent_over(&machine(true), Duration::from_secs(60));
+    let silent = silent_over(&machine(true), launcher::TIMEOUT);
     Guarded { access: Access::new(silent.member.clone(), Arc::new(tokens), 4), silent }
 }
 

@@ -428,6 +428,7 @@ mod tests {
     use std::sync::Mutex;
     use std::time::Instant;
 
+    use launcher::TIMEOUT;
     use quorate_core::apply::Reply;
     use quorate_core::cluster::membership::Membership;
     use quorate_core::types::ClusterId;
@@ -436,7 +437,6 @@ mod tests {
     use crate::actors::request::AppliedReply;
     use crate::state::shared::tests::Bench;
 
-    const TIMEOUT: Duration = Duration::from_secs(20);
     const INTERVAL: Duration = Duration::from_millis(5);
 
     type Answers = HashMap<u64, Result<MemberHash, NoHash>>;

@@ -361,7 +361,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(Duration::from_secs(60), recorded).await.unwrap();
+        tokio::time::timeout(launcher::TIMEOUT, recorded).await.unwrap();
     }
 
     #[test]

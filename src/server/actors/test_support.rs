@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use actix::prelude::*;
 use bytes::Bytes;
 use engine_api::Engine;
+pub use launcher::TIMEOUT;
 use prost::Message as _;
 use quorate_core::apply::{StateMachine, TokenChange};
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
@@ -46,8 +47,6 @@ pub const LEADER: u64 = 2;
 pub const CLUSTER: u64 = 7;
 /// etcd's `MsgTimeoutNow`, which makes a member campaign immediately.
 const MSG_TIMEOUT_NOW: u32 = 14;
-/// The timeout for events that must happen.
-pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// A running member.
 pub struct Rig {

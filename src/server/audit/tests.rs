@@ -68,7 +68,7 @@ impl Rig {
     fn wait_until(&self, holds: impl Fn(&Self) -> bool) {
         let started = Instant::now();
         while !holds(self) {
-            assert!(started.elapsed() < Duration::from_secs(60), "it never happened");
+            assert!(started.elapsed() < launcher::TIMEOUT, "it never happened");
             std::thread::sleep(Duration::from_millis(2));
         }
     }
@@ -81,7 +81,7 @@ impl Rig {
     /// Removes the disk's capacity limit, flushes the log, and returns everything that was written.
     fn text(&self) -> String {
         self.disk.0.lock().capacity = usize::MAX;
-        assert_eq!(self.log.queue.flush(Duration::from_secs(60)), 0);
+        assert_eq!(self.log.queue.flush(launcher::TIMEOUT), 0);
         String::from_utf8(self.disk.0.lock().bytes.clone()).unwrap()
     }
 

@@ -190,7 +190,7 @@ fn a_fenced_member_refuses_only_refusable_callers() {
 #[test]
 fn a_waiting_read_is_refused_when_the_member_stops_serving() {
     actix::System::new().block_on(async {
-        let silent = silent(Duration::from_secs(60));
+        let silent = silent(launcher::TIMEOUT);
         let member = &silent.member;
         let cut_off = async { member.shared.set_isolated(true) };
         let (read, _) = tokio::join!(biased; refusable(true, member.read_index()), cut_off);
@@ -230,7 +230,7 @@ fn a_call_is_not_refused_after_its_first_proposal() {
 #[test]
 fn a_proposal_is_pending_until_its_caller_has_gone() {
     actix::System::new().block_on(async {
-        let silent = silent(Duration::from_secs(60));
+        let silent = silent(launcher::TIMEOUT);
         let member = silent.member.clone();
         let caller = actix::spawn(async move { member.propose_own(put(1)).await.map(|_| ()) });
         tokio::task::yield_now().await;

@@ -287,11 +287,10 @@ pub async fn call(
 
 #[cfg(test)]
 mod tests {
+    use launcher::TIMEOUT;
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
     use super::*;
-
-    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn get(path: &str) -> Request<Full<Bytes>> {
         Request::get(path).body(Full::default()).unwrap()
@@ -324,16 +323,14 @@ mod tests {
             let second = listener.accept().await.unwrap();
             (String::from_utf8_lossy(&asked[..n]).into_owned(), second)
         });
-        let answer = call(&Dialer::clear(TIMEOUT), &url, get("/version"), Duration::from_secs(5))
-            .await
-            .unwrap();
+        let answer = call(&Dialer::clear(TIMEOUT), &url, get("/version"), TIMEOUT).await.unwrap();
         assert_eq!((answer.status().as_u16(), &answer.body()[..]), (418, &b"hello"[..]));
         let silent = call(&Dialer::clear(TIMEOUT), &url, get("/"), Duration::from_millis(20)).await;
         assert!(matches!(silent, Err(CallError::TimedOut { .. })));
         let (asked, _second) = serving.await.unwrap();
         assert!(asked.starts_with("GET /version HTTP/1.1\r\n"), "{asked}");
         assert!(asked.contains(&format!("host: 127.0.0.1:{port}\r\n")), "{asked}");
-        let closed = call(&Dialer::clear(TIMEOUT), &url, get("/"), Duration::from_secs(5)).await;
+        let closed = call(&Dialer::clear(TIMEOUT), &url, get("/"), TIMEOUT).await;
         assert!(matches!(closed, Err(CallError::Connect { .. })));
     }
 }

@@ -81,13 +81,13 @@ mod tests {
     /// Waits until this file has a reader, and unblocks it.
     async fn release(path: &Path) {
         let open = || File::options().write(true).custom_flags(OFlag::O_NONBLOCK.bits()).open(path);
-        for _ in 0..30_000 {
-            if open().is_ok() {
-                return;
-            }
-            tokio::time::sleep(Duration::from_millis(1)).await;
+        let started = std::time::Instant::now();
+        while open().is_err() {
+            assert!(started.elapsed() < launcher::TIMEOUT, "nobody reads {}", path.display());
+            // An asynchronous sleep would not end while the clock is paused and a read blocks.
+            std::thread::sleep(Duration::from_millis(1));
+            tokio::task::yield_now().await;
         }
-        panic!("nobody reads {}", path.display());
     }
 
     #[test]
@@ -101,6 +101,10 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let files = hanging(dir.path());
         actix::System::new().block_on(async {
+            // The paused clock does not advance during the blocking reads. It jumps to the timeout
+            // only if `read_ahead` keeps waiting afterwards.
+            tokio::time::pause();
+            let began = tokio::time::Instant::now();
             let mut start = Box::pin(read_ahead(files.clone(), usize::MAX, u64::MAX, true));
             let mut has_waited = true;
             for file in &files {
@@ -108,10 +112,6 @@ mod tests {
                 release(file).await;
             }
             assert!(has_waited);
-            // The paused clock does not advance during the blocking read. It jumps to the timeout
-            // only if `read_ahead` keeps waiting afterwards.
-            tokio::time::pause();
-            let began = tokio::time::Instant::now();
             start.await;
             assert_eq!(began.elapsed(), Duration::ZERO);
         });
@@ -136,7 +136,7 @@ mod tests {
         let files = hanging(dir.path());
         actix::System::new().block_on(async {
             let start = read_ahead(files.clone(), 1000, u64::MAX, true);
-            let has_ended = tokio::time::timeout(Duration::from_secs(30), start).await.is_ok();
+            let has_ended = tokio::time::timeout(launcher::TIMEOUT, start).await.is_ok();
             for file in &files {
                 release(file).await;
             }

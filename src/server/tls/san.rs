@@ -217,7 +217,7 @@ mod tests {
 
     async fn judge(sans: Sans, remote: &str, known: &[(&'static str, &'static str)]) -> String {
         let resolver = Known(known.to_vec());
-        match check_with(sans, remote.parse().unwrap(), resolver, Duration::from_secs(60)).await {
+        match check_with(sans, remote.parse().unwrap(), resolver, launcher::TIMEOUT).await {
             Ok(()) => "accepted".to_string(),
             Err(error) => error.to_string(),
         }

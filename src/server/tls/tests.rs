@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use launcher::TIMEOUT;
 use pki::{Authority, Issued, Leaf, replace};
 use rcgen::{
     BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, KeyPair,
@@ -25,8 +26,6 @@ use x509_parser::prelude::FromDer;
 
 use super::*;
 
-/// How long a test waits for changed files to be reloaded.
-const TIMEOUT: Duration = Duration::from_secs(20);
 const UNKNOWN: &str = "x509: certificate signed by unknown authority: the issuer is ";
 
 fn metrics() -> &'static Metrics {

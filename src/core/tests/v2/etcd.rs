@@ -8,7 +8,6 @@ use std::net::TcpStream;
 use std::path::PathBuf;
 use std::process::Command;
 use std::thread::{self, JoinHandle};
-use std::time::Duration;
 
 use launcher::ports::free_address;
 use launcher::{Process, sole_member_flags};
@@ -52,14 +51,12 @@ impl Etcd {
             .args(["--enable-v2=true", "--snapshot-count=40", "--log-level=error"]);
         let process = Process::capture(&mut command);
         let etcd = Etcd { process, client, peer, folder };
-        for _ in 0..300 {
-            let version = TcpStream::connect(&etcd.client).map(|_| etcd.call("GET", "/version"));
-            if version.is_ok_and(|version| version["etcdcluster"] == "3.4.0") {
-                return Some(etcd);
-            }
-            thread::sleep(Duration::from_millis(100));
-        }
-        panic!("etcd does not serve after 30 s");
+        launcher::wait_for("etcd to serve", || {
+            TcpStream::connect(&etcd.client).map_err(|error| error.to_string())?;
+            let version = etcd.call("GET", "/version");
+            if version["etcdcluster"] == "3.4.0" { Ok(()) } else { Err(version.to_string()) }
+        });
+        Some(etcd)
     }
 
     /// Sends a request. It uses HTTP/1.0, so that the response body is not chunked and ends when

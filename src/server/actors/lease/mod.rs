@@ -550,7 +550,7 @@ mod tests {
                     break;
                 }
                 let waited = started.elapsed();
-                assert!(waited < Duration::from_secs(60), "stuck after {proposals} revokes");
+                assert!(waited < TIMEOUT, "stuck after {proposals} revokes");
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         });

@@ -99,7 +99,7 @@ pub fn prefix(key: &str) -> WatchCreateRequest {
 }
 
 async fn events(responses: &mut Outbox) -> Vec<mvccpb::Event> {
-    let response = tokio::time::timeout(Duration::from_secs(60), responses.next()).await;
+    let response = tokio::time::timeout(launcher::TIMEOUT, responses.next()).await;
     response.expect("an answer in time").expect("the stream is open").0.message().events
 }
 

@@ -465,7 +465,6 @@ pub fn open_session(
 
 #[cfg(test)]
 pub(super) mod tests {
-    use std::time::Duration;
 
     use bytes::Bytes;
     use quorate_core::apply::StateMachine;
@@ -481,7 +480,7 @@ pub(super) mod tests {
         let mut members = Membership::new(ClusterId(1), MemberId(1), 1);
         members.restore([MemberRecord { id: 1, is_learner, ..MemberRecord::default() }], []);
         let machine = StateMachine::new(members, 2, Version::parse("3.7.1").unwrap());
-        silent_over(&machine, Duration::from_secs(60))
+        silent_over(&machine, launcher::TIMEOUT)
     }
 
     pub fn with_leader() -> MetadataMap {

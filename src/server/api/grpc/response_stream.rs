@@ -227,6 +227,8 @@ mod tests {
     #[test]
     fn a_stream_outlives_a_short_loss_of_the_leader_and_no_longer_one() {
         actix::System::new().block_on(async {
+            // With a real clock, a busy machine could make the short loss a long one.
+            tokio::time::pause();
             let member = member(false).member;
             let (shared, election) = (member.shared(), member.limits().election);
             shared.set_leader(MemberId(2));
@@ -246,7 +248,7 @@ mod tests {
                 () = elected => {}
             }
             shared.set_leader(MemberId(0));
-            let lost = Instant::now();
+            let lost = tokio::time::Instant::now();
             tokio::select! {
                 status = &mut careful => {
                     assert_eq!(status.message(), status::no_leader().message());

@@ -482,7 +482,6 @@ impl pb::watch_server::Watch for Watch {
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
 
     use futures_util::{FutureExt, stream};
 
@@ -494,14 +493,14 @@ mod tests {
     #[test]
     fn a_request_that_cannot_be_read_ends_the_stream() {
         actix::System::new().block_on(async {
-            let silent = silent(Duration::from_secs(60));
+            let silent = silent(launcher::TIMEOUT);
             let watch = Watch(test_access(silent.member.clone()));
             let open = |requests: Vec<Result<pb::WatchRequest, Status>>| {
                 watch.open(Request::new(stream::iter(requests))).unwrap()
             };
             let mut closed = open(Vec::new());
             let mut broken = open(vec![Err(Status::internal("no request"))]);
-            let end = tokio::time::timeout(Duration::from_secs(20), broken.next()).await;
+            let end = tokio::time::timeout(launcher::TIMEOUT, broken.next()).await;
             let end = end.expect("it ends").expect("a status").unwrap_err();
             assert_eq!(end.message(), "no request");
             // A client that has only closed its sending side keeps its stream.
@@ -547,7 +546,7 @@ mod tests {
     #[test]
     fn watchers_that_share_a_response_get_a_message_each() {
         actix::System::new().block_on(async {
-            let silent = silent(Duration::from_secs(60));
+            let silent = silent(launcher::TIMEOUT);
             for (batch_bytes, counts) in [(0, vec![1; 4]), (BATCH_BYTES, vec![4])] {
                 let mut rig = Rig::new(Default::default());
                 let mut responses = rig.open(1);

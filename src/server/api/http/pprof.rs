@@ -325,7 +325,7 @@ mod tests {
         tokio::task::yield_now().await;
         asked.abort();
         asked.await.expect_err("it was dropped");
-        ended.recv_timeout(Duration::from_secs(60)).expect("the work ends");
+        ended.recv_timeout(launcher::TIMEOUT).expect("the work ends");
     }
 
     #[tokio::test]

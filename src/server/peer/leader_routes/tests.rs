@@ -5,6 +5,7 @@ use std::time::Duration;
 use actix::Arbiter;
 use axum::middleware;
 use http_body_util::Full;
+use launcher::TIMEOUT;
 use prost::Message as _;
 use quorate_config::Url;
 use quorate_core::apply::StateMachine;
@@ -30,7 +31,6 @@ use crate::state::shared::Shared;
 use crate::status;
 
 const LEASE: LeaseId = LeaseId(7);
-const TIMEOUT: Duration = Duration::from_secs(30);
 
 fn port() -> (TcpListener, String) {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -41,7 +41,7 @@ fn port() -> (TcpListener, String) {
 
 /// Returns a client for the leader recorded in `shared`.
 fn asking(shared: &Arc<Shared>) -> LeaderClient {
-    LeaderClient::new(shared.clone(), Dialer::clear(Duration::from_secs(1)))
+    LeaderClient::new(shared.clone(), Dialer::clear(TIMEOUT))
 }
 
 /// Returns member `id` of a cluster whose members have these `urls` and IDs counting from 1. It has
@@ -124,13 +124,15 @@ fn a_follower_asks_the_leader_over_one_connection() {
         let leader = lead(member(1, &urls, TIMEOUT), listener);
         let follower = member(2, &urls, TIMEOUT).member;
         follower.shared().set_leader(MemberId(1));
+        let began = Instant::now();
         for _ in 0..20 {
             assert_eq!(follower.keep_alive(LEASE).await.unwrap(), 60);
         }
         assert_eq!(follower.keep_alive(LeaseId(8)).await.unwrap(), 0);
         let left = follower.time_to_live(asks(7, true)).await.unwrap().unwrap();
         assert_eq!((left.id, left.granted_ttl, left.keys), (7, 60, vec!["key".into()]));
-        assert!((58..=60).contains(&left.ttl), "{}", left.ttl);
+        let least = 59 - began.elapsed().as_secs() as i64;
+        assert!((least..=60).contains(&left.ttl), "{}", left.ttl);
         let left = follower.time_to_live(asks(7, false)).await.unwrap().unwrap();
         assert_eq!(left.keys, [""; 0]);
         assert_eq!(follower.time_to_live(asks(8, false)).await.unwrap(), None);
@@ -220,7 +222,8 @@ fn a_leader_that_hangs_is_left_for_the_next_one() {
             let (listener, url) = port();
             let urls = [hung.as_str(), url.as_str(), "http://127.0.0.1:1"];
             let _leader = lead(member(2, &urls, TIMEOUT), listener);
-            let follower = member(3, &urls, TIMEOUT).member;
+            // The follower would wait for the first leader for longer than the test does.
+            let follower = member(3, &urls, 4 * TIMEOUT).member;
             follower.shared().set_leader(MemberId(1));
             let renewing = actix::spawn({
                 let follower = follower.clone();
@@ -230,9 +233,8 @@ fn a_leader_that_hangs_is_left_for_the_next_one() {
             let _open = asked.expect("the first leader is asked").unwrap();
             follower.shared().set_leader(MemberId(0));
             follower.shared().set_leader(MemberId(2));
-            let started = Instant::now();
-            assert_eq!(renewing.await.unwrap(), vec![60; ids.len()]);
-            assert!(started.elapsed() < TIMEOUT / 2);
+            let renewed = tokio::time::timeout(TIMEOUT, renewing).await;
+            assert_eq!(renewed.expect("the new leader is asked").unwrap(), vec![60; ids.len()]);
         });
     }
 }

@@ -229,7 +229,7 @@ mod tests {
     #[test]
     fn a_cancelled_scan_ends_with_its_slice() {
         actix::System::new().block_on(async {
-            let silent = silent(Duration::from_secs(60));
+            let silent = silent(launcher::TIMEOUT);
             let caller = Caller::of(&test_access(silent.member.clone()), &Request::new(()));
             let (begun, mut slices) = unbounded_channel();
             let (hold, release) = mpsc::channel();

@@ -45,7 +45,7 @@ fn member() -> Arc<Access> {
     let mut batch = Batch::default();
     machine.store.take_batch(&mut batch);
     machine.store.committed();
-    let member = silent_over(&machine, Duration::from_secs(60)).member;
+    let member = silent_over(&machine, launcher::TIMEOUT).member;
     member.now().engine.commit(&batch, Durability::Buffered).unwrap();
     member.now().value_cache.set_budget(16 << 20);
     test_access(member)
@@ -220,7 +220,7 @@ fn an_unread_list_keeps_its_rows_when_a_client_waits_for_a_compaction() {
                     pins.hurry(i64::MAX);
                     let (since, started) = (tokio::time::Instant::now(), Instant::now());
                     while pins.release_below(i64::MAX, since).now_or_never().is_none() {
-                        assert!(started.elapsed().as_secs() < 60, "the list keeps its pin");
+                        assert!(started.elapsed() < launcher::TIMEOUT, "the list keeps its pin");
                         tokio::task::yield_now().await;
                     }
                 }
