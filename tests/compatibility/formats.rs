@@ -24,6 +24,7 @@ use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::wal::{self, InspectedWal, RecoveredWal, Wal, WalError, WalOptions};
 use tempfile::TempDir;
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::process::{Daemon, Setup};
 
 type Content = BTreeMap<Vec<u8>, BTreeMap<Vec<u8>, Vec<u8>>>;
@@ -36,6 +37,7 @@ fn ctl(etcd: &Daemon, arguments: &[&str]) -> String {
 fn etcdctl(arguments: &[&str]) -> String {
     let output = Command::new("etcdctl")
         .env("ETCDCTL_API", "3")
+        .args(ctl_timeouts())
         .args(arguments)
         .output()
         .expect("etcdctl is installed");

@@ -18,6 +18,7 @@ use quorate_proto::{raftpb, walpb};
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{self, RecoveredWal};
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::process::{Setup, wait_for};
 use crate::kit::{Process, ports};
 
@@ -103,6 +104,7 @@ fn etcdctl(endpoint: SocketAddr, args: &[&str]) -> Result<String, String> {
         .env_clear()
         .env("ETCDCTL_API", "3")
         .arg(format!("--endpoints={endpoint}"))
+        .args(ctl_timeouts())
         .args(args)
         .output()
         .expect("etcdctl is installed");
@@ -221,10 +223,20 @@ fn a_founder_whose_data_is_lost_is_refused() {
         let url = setup.peer_url();
         members_page(&format!(r#"[{{"id":{own},"peerURLs":["{url}"],"name":"m"{clients}}}]"#))
     };
-    let running =
-        Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
-    let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
-    let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
+    // A founder waits a second for its peers. If a busy machine takes longer, the founder writes a
+    // log, and is refused only afterwards.
+    let (running, refusal) = wait_for("a refusal before there is a log", || {
+        let running =
+            Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
+        let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
+        let began = std::time::Instant::now();
+        let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
+        if setup.wal().is_some() && began.elapsed().as_secs() >= 1 {
+            std::fs::remove_dir_all(&setup.data).unwrap();
+            return Err(refusal);
+        }
+        Ok((running, refusal))
+    });
     // The WAL may also be in another place, and the engine's files may be here.
     let known = format!(
         "member {own:x} has already been bootstrapped: the cluster knows it, but its WAL is not here"
@@ -685,7 +697,7 @@ fn the_samples_form_a_cluster_to_which_a_member_returns_without_an_election() {
         }
         text = text.replace("HOST:", "127.0.0.1:");
         // A busy machine must not cause an election of its own.
-        text += "election-timeout: 3000\n";
+        text += "election-timeout: 10000\n";
         let file = temp.path().join(format!("member-{n}.yml"));
         std::fs::write(&file, text).unwrap();
         let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));

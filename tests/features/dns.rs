@@ -10,7 +10,7 @@ const SETUP: &str = r#"
 set -eux
 trap 'kill -9 $(jobs -p) 2>/dev/null || true' EXIT
 eventually() {
-    local deadline=$((SECONDS + 60))
+    local deadline=$((SECONDS + TIMEOUT))
     until "$@"; do [ $SECONDS -lt $deadline ]; sleep 0.1; done
 }
 put() { "$QUORATE" ctl "$@" put k v; }
@@ -34,6 +34,7 @@ fn run(script: &str) {
     let output = Command::new("unshare")
         .args(["-r", "-n", "-m", "bash", "-c", &format!("{SETUP}{script}")])
         .env("QUORATE", BINARY)
+        .env("TIMEOUT", launcher::TIMEOUT.as_secs().to_string())
         .current_dir(dir.path())
         .output()
         .unwrap();

@@ -49,7 +49,7 @@ use crate::kit::process::{Daemon, Setup, TIMEOUT};
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The node with this ID announces no stamped proposals.
 const WITHOUT_STAMPS: u64 = 0xe7cd;
-const OPTIONS: Options = Options { read_timeout: Duration::from_secs(5) };
+const OPTIONS: Options = Options { read_timeout: TIMEOUT };
 
 /// The messages for raft.
 #[derive(Clone, PartialEq, Debug)]
@@ -212,7 +212,7 @@ impl Node {
             cluster_id: members.cluster_id,
             local: id,
             own_urls: vec![Url::parse(&url).unwrap()],
-            dialer: Dialer::clear(Duration::from_secs(2)),
+            dialer: Dialer::clear(TIMEOUT),
             announcement: Announcement {
                 stamped_proposals: id.0 != WITHOUT_STAMPS,
                 ..Announcement::default()

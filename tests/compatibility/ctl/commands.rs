@@ -292,15 +292,13 @@ async fn the_cluster() {
     // the id. The ID of a removed member is not given again: it also follows from the URL.
     for (format, url) in [("simple", "http://127.0.0.1:1"), ("json", "http://127.0.0.1:2")] {
         let [ours, theirs] = sides.each_ref().map(|side| {
-            // A busy disk may take longer than the default.
-            let patience = "--command-timeout=60s";
-            let url = ["--peer-urls", url, patience];
+            let url = ["--peer-urls", url];
             let add = [&["member", "add", "m2", "--learner", "-w", format][..], &url].concat();
             let (text, code) = told(side, &side.run(&add, ""));
-            let (members, _) = told(side, &side.run(&["member", "list", patience], ""));
+            let (members, _) = told(side, &side.run(&["member", "list"], ""));
             let id = members.lines().find(|line| line.contains("unstarted")).expect("the learner");
             let id = id.split(',').next().unwrap();
-            let (_, removed) = told(side, &side.run(&["member", "remove", id, patience], ""));
+            let (_, removed) = told(side, &side.run(&["member", "remove", id], ""));
             assert_eq!(removed, Some(0));
             let number = u64::from_str_radix(id, 16).unwrap().to_string();
             let text = text.replace(&format!("{id:>16}"), "ID").replace(&number, "ID");

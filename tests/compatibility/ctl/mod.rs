@@ -17,6 +17,7 @@ use std::process::{Command, Output};
 use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::ctl;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers;
 use crate::kit::ports::free_port;
 use crate::kit::server::{Kind, Member};
@@ -50,7 +51,7 @@ impl Side {
         }
         // The name of a link to the binary.
         command.arg0("etcdctl").current_dir(self.member.scratch());
-        command.arg("--endpoints").arg(self.member.endpoint()).args(args);
+        command.arg("--endpoints").arg(self.member.endpoint()).args(ctl_timeouts()).args(args);
         command
     }
 

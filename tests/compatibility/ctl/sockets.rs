@@ -7,6 +7,7 @@ use std::process::Command;
 
 use super::error;
 use crate::kit::ctl;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::peers;
 use crate::kit::process::Setup;
@@ -17,7 +18,7 @@ fn both(dir: &Path, args: &[String]) -> [(String, Option<i32>, Option<String>); 
     ctl::both(&[env!("CARGO_BIN_EXE_quorate").into(), theirs], |program| {
         let mut command = Command::new(program);
         command.arg0("etcdctl").env_clear().current_dir(dir);
-        command.args(["--dial-timeout=2s", "--command-timeout=2s"]).args(args);
+        command.args(args);
         let output = ctl::run(command, "");
         let text = String::from_utf8(output.stdout.clone()).unwrap();
         (text, output.status.code(), error(&output))
@@ -40,7 +41,7 @@ fn a_socket_is_named_in_four_ways() {
         let put = (vec!["put", "a", value], "OK\n".to_owned());
         for (command, printed) in [put, (vec!["get", "a"], format!("a\n{value}\n"))] {
             let args = ["--endpoints", &url].into_iter().chain(command);
-            let args: Vec<String> = args.map(str::to_owned).collect();
+            let args: Vec<String> = args.map(str::to_owned).chain(ctl_timeouts()).collect();
             let results = both(&dir, &args);
             for result in results {
                 assert_eq!(result, (printed.clone(), Some(0), None), "{url}");
@@ -67,6 +68,9 @@ fn the_name_of_a_socket_is_that_of_the_certificate() {
     {
         let mut args = user.clone();
         args.extend(["--endpoints", url, "put", "a", "1"].map(str::to_owned));
+        // A client that distrusts the server tries again until its time is over.
+        let expiring = ["--dial-timeout=2s", "--command-timeout=2s"].map(str::to_owned);
+        args.extend(if served { ctl_timeouts() } else { expiring });
         let [ours, theirs] = both(&dir, &args);
         assert_eq!(ours, theirs, "{url}");
         assert_eq!(ours.1 == Some(0), served, "{url}: {ours:?}");

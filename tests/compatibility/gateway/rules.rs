@@ -65,7 +65,7 @@ async fn metadata_comes_in_headers() {
     for kind in subjects() {
         let member = Member::start(kind).await;
         for (name, value, status) in
-            [("grpc-metadata-hasleader", "true", 200), ("grpc-timeout", "10S", 200)]
+            [("grpc-metadata-hasleader", "true", 200), ("grpc-timeout", "1H", 200)]
         {
             let request = request(&member, Method::POST, "/v3/kv/range").header(name, value);
             let answer =

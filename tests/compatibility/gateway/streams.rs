@@ -15,6 +15,7 @@ use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 
 use crate::compatibility::gateway::http::{Open, post, refusal, request, send};
+use crate::kit::rig::wait_for;
 use crate::kit::server::{Kind, Member, TIMEOUT, and_etcd};
 
 /// A body of parts that the test sends when it wants to.
@@ -129,7 +130,7 @@ async fn a_member_forgets_a_watch_whose_client_has_left() {
 #[tokio::test]
 async fn one_who_leaves_a_queue_for_a_lock_is_no_longer_in_it() {
     let member = Member::start(Kind::Redb).await;
-    post(&member, "/v3/lease/grant", r#"{"TTL":100,"ID":9}"#).await;
+    post(&member, "/v3/lease/grant", r#"{"TTL":1000,"ID":9}"#).await;
     post(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":9}"#).await;
     let queue = r#"{"key":"bS8=","range_end":"bTA=","count_only":true}"#;
     let waiting = async |expected: &str| {
@@ -184,10 +185,10 @@ async fn requests_are_read_as_they_come() {
 async fn keep_alives_are_answered_one_by_one_and_end_with_the_requests() {
     for kind in and_etcd(&[Kind::Redb]) {
         let member = Member::start(kind).await;
-        post(&member, "/v3/lease/grant", r#"{"TTL":100,"ID":7}"#).await;
+        post(&member, "/v3/lease/grant", r#"{"TTL":1000,"ID":7}"#).await;
         let path = "/v3/lease/keepalive";
         let mut once = open_whole(&member, path, r#"{"ID":7}"#).await;
-        let renewed = json!({"result": {"ID": "7", "TTL": "100", "revision": "1"}});
+        let renewed = json!({"result": {"ID": "7", "TTL": "1000", "revision": "1"}});
         assert_eq!(bare(once.next().await), renewed);
         assert_eq!(once.line().await, None, "{kind:?}");
         let mut twice = open_whole(&member, path, r#"{"ID":"99"}{"ID":"7"}"#).await;
@@ -217,14 +218,17 @@ async fn streams_that_fail_say_so_by_status_or_in_their_last_line() {
     assert_eq!((late.status, late.body.as_str()), (504, format!("{expected}\n").as_str()));
     assert_eq!(late.header("content-type"), Some("application/json"));
     // After that only the line is left to do so.
-    let request = with_deadline("/v3/watch", "1500m", CREATE_A);
-    let mut watch = Open::send(&member, request).await;
+    let mut watch = wait_for("a watcher that is created before its deadline", || async {
+        let watch = Open::send(&member, with_deadline("/v3/watch", "500m", CREATE_A)).await;
+        if watch.status == 504 { Err("the deadline came first".to_owned()) } else { Ok(watch) }
+    })
+    .await;
     assert_eq!(watch.status, 200);
     assert_eq!(bare(watch.next().await)["result"]["created"], true);
     assert_eq!(watch.line().await.as_deref(), Some(expected));
     assert_eq!(watch.line().await, None);
     // A single call that waits, for a lock that another has, waits no longer either.
-    post(&member, "/v3/lease/grant", r#"{"TTL":100,"ID":9}"#).await;
+    post(&member, "/v3/lease/grant", r#"{"TTL":1000,"ID":9}"#).await;
     post(&member, "/v3/lock/lock", r#"{"name":"bQ==","lease":9}"#).await;
     let waiting = with_deadline("/v3/lock/lock", "100m", r#"{"name":"bQ=="}"#);
     let text = "context deadline exceeded".to_owned();
@@ -267,7 +271,7 @@ async fn a_snapshot_is_a_database_and_its_digest() {
 #[tokio::test]
 async fn an_observer_sees_each_leader() {
     let member = Member::start(Kind::Redb).await;
-    post(&member, "/v3/lease/grant", r#"{"TTL":100,"ID":9}"#).await;
+    post(&member, "/v3/lease/grant", r#"{"TTL":1000,"ID":9}"#).await;
     let campaign = json!({"name": "ZQ==", "lease": "9", "value": "MQ=="}).to_string();
     let elected = post(&member, "/v3/election/campaign", campaign).await.json();
     let mut observer = open_whole(&member, "/v3/election/observe", r#"{"name":"ZQ=="}"#).await;

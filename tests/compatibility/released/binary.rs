@@ -206,7 +206,8 @@ fn json_output_and_audit_lines_keep_their_fields() {
         });
         let mut command = Command::new(BINARY);
         command.env_clear().current_dir(&dir).env("ETCDCTL_ENDPOINTS", &endpoint);
-        command.envs([("ETCDCTL_DIAL_TIMEOUT", "60s"), ("ETCDCTL_COMMAND_TIMEOUT", "60s")]);
+        let limit = format!("{}s", TIMEOUT.as_secs());
+        command.env("ETCDCTL_DIAL_TIMEOUT", &limit).env("ETCDCTL_COMMAND_TIMEOUT", &limit);
         let output = command.args(args).output().unwrap();
         if output.status.code() == Some(code) {
             Ok(output.stdout)

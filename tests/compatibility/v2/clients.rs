@@ -59,6 +59,8 @@ fn etcdctl_prints_what_it_prints_with_etcd() {
         let run = |args: &&[&str]| {
             let mut command = Command::new(crate::kit::tools::etcdctl());
             command.env_clear().env("ETCDCTL_API", "2");
+            let seconds = launcher::TIMEOUT.as_secs();
+            command.args(["timeout", "total-timeout"].map(|flag| format!("--{flag}={seconds}s")));
             let text =
                 run(command.arg(format!("--endpoints=http://{}", member.client)).args(*args));
             let id = member.get("/v2/members").json()["members"][0]["id"].clone();

@@ -127,7 +127,7 @@ fn a_request_that_has_begun_is_answered_when_its_connection_is_old() {
 #[test]
 fn a_member_that_stops_does_not_wait_for_the_rest_of_a_request() {
     let dir = tempfile::tempdir().unwrap();
-    // Open calls have longer than the test waits.
+    // Open calls get 105 s, which a busy machine does not use up.
     let flags = ["--heartbeat-interval=100", "--election-timeout=50000"];
     let mut member = Member::start(Program::Quorate, dir.path(), &flags);
     member.set("/k", "x");
@@ -136,6 +136,8 @@ fn a_member_that_stops_does_not_wait_for_the_rest_of_a_request() {
     slow.get_mut().write_all(&requests.as_bytes()[..requests.len() - 2]).unwrap();
     assert_eq!(reply(&mut slow).status, 200);
     member.stop();
+    let log = std::fs::read_to_string(dir.path().join("log")).unwrap();
+    assert!(!log.contains("client connections are still busy"), "{log}");
 }
 
 #[test]

@@ -8,6 +8,7 @@ use quorate_core::v2::Store;
 use quorate_proto::raftpb;
 
 use super::member::{Call, Member, Program};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers::release;
 use crate::kit::process::BINARY;
 
@@ -25,7 +26,7 @@ fn tree(member: &Member) -> String {
 fn etcdctl(member: &Member, args: &[&str]) -> String {
     let mut command = Command::new(crate::kit::tools::etcdctl());
     command.env_clear().env("ETCDCTL_API", "3").arg(format!("--endpoints={}", member.client));
-    let output = command.args(args).output().expect("etcdctl is installed");
+    let output = command.args(ctl_timeouts()).args(args).output().expect("etcdctl is installed");
     assert!(output.status.success(), "{args:?}: {output:?}");
     String::from_utf8(output.stdout).unwrap()
 }

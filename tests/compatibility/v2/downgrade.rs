@@ -3,12 +3,17 @@
 use std::process::Command;
 
 use super::member::{Call, Member, Program};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::process::BINARY;
 
 /// Runs `quorate ctl downgrade`. Returns whether it succeeded, and all its output.
 fn downgrade(member: &Member, args: &[&str]) -> (bool, String) {
     let endpoint = format!("--endpoints={}", member.client);
-    let output = Command::new(BINARY).args(["ctl", &endpoint, "downgrade"]).args(args).output();
+    let output = Command::new(BINARY)
+        .args(["ctl", &endpoint, "downgrade"])
+        .args(ctl_timeouts())
+        .args(args)
+        .output();
     let output = output.expect("the program runs");
     let text = [output.stdout, output.stderr].concat();
     (output.status.success(), String::from_utf8(text).expect("text"))

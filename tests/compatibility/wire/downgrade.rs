@@ -10,6 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
 use crate::kit::ctl::{self, Printed, printed};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers;
 use crate::kit::server::{Kind, Member, TIMEOUT};
 
@@ -25,7 +26,7 @@ const LINES: [&str; 6] = [
 
 fn etcdctl(program: &Path, member: &Member, args: &[&str]) -> Printed {
     let mut command = Command::new(program);
-    command.env_clear().args(["--endpoints", &member.endpoint()]).args(args);
+    command.env_clear().args(["--endpoints", &member.endpoint()]).args(ctl_timeouts()).args(args);
     printed(member, &ctl::run(command, ""))
 }
 

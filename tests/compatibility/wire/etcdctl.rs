@@ -172,7 +172,7 @@ async fn leases() {
             let mut printed = printed(member, &run(member, args, ""));
             printed.out = printed.out.replace(&id, "ID");
             // Seconds may have passed; the attached keys come in any order.
-            for left in 970..1000 {
+            for left in 1000 - launcher::TIMEOUT.as_secs()..1000 {
                 let left = format!("remaining({left}s)");
                 printed.out = printed.out.replace(&left, "remaining(1000s)");
             }

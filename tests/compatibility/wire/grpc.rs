@@ -21,6 +21,7 @@ use tonic_reflection::pb::v1::server_reflection_client::ServerReflectionClient;
 use tonic_reflection::pb::v1::server_reflection_request::MessageRequest;
 use tonic_reflection::pb::v1::server_reflection_response::MessageResponse;
 
+use crate::kit::rig::wait_for;
 use crate::kit::server::{
     Kind, Member, TIMEOUT, and_etcd, error, get, keys, kv, op, put_of, revision, said, span,
     subjects,
@@ -285,19 +286,27 @@ async fn deadlines() {
     }
 
     let exceeded = (Code::DeadlineExceeded, "context deadline exceeded".to_string());
-    let waited = |took: Duration| assert!(took >= Duration::from_millis(1500), "{took:?}");
+    let waited = |took: Duration| assert!(took >= Duration::from_millis(500), "{took:?}");
     let compaction = pb::CompactionRequest { revision: 5, physical: true };
     let path = "/etcdserverpb.KV/Compact";
-    let (answer, took) = ask(path, "1500m", &compaction.encode_to_vec()).await;
+    let (answer, took) = ask(path, "500m", &compaction.encode_to_vec()).await;
     assert_eq!((answer.status, answer.said()), (StatusCode::OK, exceeded.clone()));
     waited(took);
-    let again = pb::CompactionRequest { physical: false, ..compaction };
-    let (answer, _) = ask(path, "5S", &again.encode_to_vec()).await;
-    assert_eq!(answer.said().0, Code::OutOfRange, "given up, but done");
+    // On a busy machine, the deadline may pass before the compaction is proposed.
+    wait_for("a compaction that was given up, but is done", || async {
+        let said = ask(path, "500m", &compaction.encode_to_vec()).await.0.said();
+        assert!(said.0 == Code::OutOfRange || said == exceeded, "{said:?}");
+        if said == exceeded { Err(said.1) } else { Ok(()) }
+    })
+    .await;
 
     let request = Some(RequestUnion::CreateRequest(all()));
     let watch = pb::WatchRequest { request_union: request }.encode_to_vec();
-    let (answer, took) = ask("/etcdserverpb.Watch/Watch", "1500000u", &watch).await;
+    let (answer, took) = wait_for("a watcher that is created before its deadline", || async {
+        let (answer, took) = ask("/etcdserverpb.Watch/Watch", "500000u", &watch).await;
+        if answer.body.is_empty() { Err(answer.said().1) } else { Ok((answer, took)) }
+    })
+    .await;
     let created = pb::WatchResponse::decode(&answer.body[5..]).unwrap();
     assert!(created.created, "{created:?}");
     assert_eq!((answer.status, answer.said()), (StatusCode::OK, exceeded));

@@ -17,6 +17,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Response, Streaming};
 
 use crate::kit::ctl::{Running, etcdctl};
+use crate::kit::deadlines::stays_pending;
 use crate::kit::server::{
     Api, GrpcError, Kind, Member, TIMEOUT, error, get, keys, kv, revision, said, span, subjects,
 };
@@ -62,6 +63,31 @@ impl Clients {
         let call = tokio::spawn(async move { this.lock(&called, lease).await });
         self.queued(&format!("{name}/{lease:x}")).await;
         call
+    }
+
+    /// Starts a `call` whose place in the queue ends by itself, and returns when its `key` has been
+    /// put. On a busy machine, the end may come before the key. Then it starts another call.
+    async fn waiting_briefly<F>(
+        &mut self,
+        key: &str,
+        call: impl Fn(Clients) -> F,
+    ) -> JoinHandle<Result<LockResponse, GrpcError>>
+    where
+        F: Future<Output = Result<LockResponse, GrpcError>> + Send + 'static,
+    {
+        let mut changes = self.api.watching();
+        let key = key.to_string().into();
+        changes.created(pb::WatchCreateRequest { key, ..Default::default() }).await;
+        let began = Instant::now();
+        loop {
+            assert!(began.elapsed() < TIMEOUT, "no call gets a place in the queue");
+            let mut call = tokio::spawn(call(self.clone()));
+            tokio::select! {
+                biased;
+                _ = changes.next() => return call,
+                ended = &mut call => drop(ended.unwrap().expect_err("another has the lock")),
+            }
+        }
     }
 
     async fn queued(&mut self, key: &str) {
@@ -300,16 +326,22 @@ async fn a_lease_that_ends_frees_the_lock_and_the_place_in_the_queue() {
     join_all(subjects().into_iter().map(|kind| async move {
         let member = Member::start(kind).await;
         let mut clients = Clients::of(&member);
-        // The least time to live there is.
-        clients.api.grant(1, 1).await.unwrap();
         clients.api.grant(600, 2).await.unwrap();
-        clients.lock("l", 1).await.unwrap();
+        // This is the least time to live. On a busy machine, the lease may end before it has a key.
+        until("a lock with a short lease", async || {
+            clients.api.grant(1, 1).await.unwrap();
+            clients.lock("l", 1).await.is_ok()
+        })
+        .await;
         let second = clients.waiting("l", 2).await;
         assert_eq!(soon(second).await.unwrap().unwrap().key, "l/2", "{kind:?}");
         assert_eq!(clients.api.range(get("l/1")).await.unwrap().count, 0, "{kind:?}");
         // Now one expires that waits.
-        clients.api.grant(1, 3).await.unwrap();
-        let third = clients.waiting("l", 3).await;
+        let short = |mut clients: Clients| async move {
+            clients.api.grant(1, 3).await.unwrap();
+            clients.lock("l", 3).await
+        };
+        let third = clients.waiting_briefly("l/3", short).await;
         clients.gone("l/3").await;
         clients.unlock("l/2").await.unwrap();
         assert_eq!(soon(third).await.unwrap().map(|_| ()), unknown(EXPIRED), "{kind:?}");
@@ -332,11 +364,12 @@ async fn who_stops_waiting_leaves_the_queue() {
         canceled.abort();
         clients.gone("l/2").await;
         // By a deadline.
-        let mut request = Request::new(LockRequest { name: "l".into(), lease: 3 });
-        request.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("2S"));
-        let mut late = clients.lock.clone();
-        let late = tokio::spawn(async move { late.lock(request).await.map_err(said) });
-        clients.queued("l/3").await;
+        let hasty = |mut clients: Clients| async move {
+            let mut request = Request::new(LockRequest { name: "l".into(), lease: 3 });
+            request.metadata_mut().insert("grpc-timeout", MetadataValue::from_static("2S"));
+            clients.lock.lock(request).await.map(Response::into_inner).map_err(said)
+        };
+        let late = clients.waiting_briefly("l/3", hasty).await;
         let (code, text) = soon(late).await.unwrap().unwrap_err();
         assert!(
             matches!(code, Code::DeadlineExceeded | Code::Unknown | Code::Cancelled),
@@ -513,8 +546,7 @@ async fn observers_are_told_of_leaders_and_values() {
         }
         // An observer gets no response while there is no leader.
         let mut early = clients.observe("e");
-        let silence = tokio::time::timeout(Duration::from_millis(200), early.try_next()).await;
-        assert!(silence.is_err(), "{kind:?}: {silence:?}");
+        assert!(stays_pending(early.try_next()).await, "{kind:?}");
         let mut early = clients.observe("e");
         let told = |key: &str, value: &str, at| (key.to_string(), value.to_string(), at);
         let (_, first) = clients.campaign("e", 1, "a").await.unwrap();
@@ -781,15 +813,15 @@ async fn etcdctl_locks() {
         let member = Member::start(kind).await;
         let mut clients = Clients::of(&member);
         clients.api.grant(600, 5).await.unwrap();
-        let mut holder = running(&member, &["lock", "l", "--ttl", "7"]);
+        let mut holder = running(&member, &["lock", "l", "--ttl", "700"]);
         let key = holder.line();
         assert!(is_key(&key, "l"), "{kind:?}: {key}");
         let lease = i64::from_str_radix(key.strip_prefix("l/").unwrap(), 16).unwrap();
         let ask = pb::LeaseTimeToLiveRequest { id: lease, keys: false };
         let left = clients.api.lease.lease_time_to_live(ask).await.unwrap().into_inner();
-        assert_eq!(left.granted_ttl, 7, "{kind:?}");
+        assert_eq!(left.granted_ttl, 700, "{kind:?}");
         let served = clients.waiting("l", 5).await;
-        let mut behind = running(&member, &["lock", "l", "echo", "locked"]);
+        let mut behind = running(&member, &["lock", "l", "--ttl", "700", "echo", "locked"]);
         until("three keys", async || clients.api.range(span("l/", "l0")).await.unwrap().count == 3)
             .await;
         holder.terminate();

@@ -287,6 +287,7 @@ async fn leases() {
         let refused = Err(error(Code::FailedPrecondition, "etcdserver: lease already exists"));
         assert_eq!(api.grant(1000, 6).await, refused, "{kind:?}");
         // Keep-alives of a known and an unknown lease, then the end of the requests.
+        let granted = Instant::now();
         api.grant(1000, 7).await.unwrap();
         let ids = [7, 88, 7].map(|id| pb::LeaseKeepAliveRequest { id });
         let requests = tokio_stream::iter(ids);
@@ -313,7 +314,8 @@ async fn leases() {
         let mut reply = api.lease.lease_time_to_live(ask(7)).await.unwrap().into_inner();
         reply.keys.sort();
         assert_eq!(reply.keys, ["a", "b"], "{kind:?}");
-        assert!((990..=1000).contains(&reply.ttl) && reply.granted_ttl == 1000, "{kind:?}");
+        let least = 999 - granted.elapsed().as_secs() as i64;
+        assert!((least..=1000).contains(&reply.ttl) && reply.granted_ttl == 1000, "{kind:?}");
         let revoke = pb::LeaseRevokeRequest { id: 7 };
         let reply = api.lease.lease_revoke(revoke).await.unwrap().into_inner();
         assert_eq!(revision(reply.header), 6, "{kind:?}");

@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
 use crate::kit::ctl;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::server::{Api, Kind, Member, and_etcd, get, kv, span};
 
 fn etcdctl(args: &[&str]) -> Output {
@@ -17,7 +18,8 @@ fn etcdctl(args: &[&str]) -> Output {
             command.env_remove(name);
         }
     }
-    let output = command.env("ETCDCTL_API", "3").args(args).output().expect("etcdctl is installed");
+    command.env("ETCDCTL_API", "3").args(ctl_timeouts());
+    let output = command.args(args).output().expect("etcdctl is installed");
     assert!(output.status.success(), "etcdctl {args:?}: {output:?}");
     output
 }
@@ -233,7 +235,7 @@ async fn users_and_roles_outlive_a_restart_and_go_with_a_snapshot() {
     assert_eq!(got.stdout, b"k1\nv\n");
     etcdctl(&["--endpoints", &endpoint, "--user", "root:secret", "get", "x"]);
     let mut denied = Command::new(crate::kit::tools::etcdctl());
-    denied.env("ETCDCTL_API", "3");
+    denied.env("ETCDCTL_API", "3").args(ctl_timeouts());
     denied.args(["--endpoints", &endpoint, "--user", "u1:pw", "get", "x"]);
     let denied = denied.output().unwrap();
     let told = String::from_utf8_lossy(&denied.stderr).into_owned();

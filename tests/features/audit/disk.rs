@@ -34,7 +34,7 @@ async fn put_until_refused(api: &mut Api) -> usize {
             assert!(status.message().contains("cannot write its audit log"), "{status}");
             return puts;
         }
-        assert!(started.elapsed().as_secs() < 120, "nothing is refused");
+        assert!(started.elapsed() < launcher::TIMEOUT, "nothing is refused");
         tokio::time::sleep(std::time::Duration::from_millis(20)).await;
     }
     unreachable!("the loop ends by its time")

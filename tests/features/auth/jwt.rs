@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
-use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -19,7 +19,8 @@ use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{USER, failed, invalid};
 use crate::kit::login::{Session, login, password, secure};
 use crate::kit::process::Setup;
-use crate::kit::server::{GrpcError, Kind, Member, TIMEOUT, error, subjects};
+use crate::kit::rig::wait_for;
+use crate::kit::server::{GrpcError, Kind, Member, error, subjects};
 
 /// Key files of one kind.
 struct Keys {
@@ -367,25 +368,22 @@ async fn a_member_without_the_private_key_verifies_only() {
 async fn a_signed_token_expires() {
     needs::require!(Slow, Openssl);
     let keys = Keys::new("HS256");
-    let option = &keys.option("HS256", true, "6s");
+    let option = &keys.option("HS256", true, "3s");
     join_all(subjects().into_iter().map(|kind| async move {
         let member = member(kind, option).await;
-        let user = Session::of(member.api(), "user").await;
+        // On a busy machine, a token may expire before its first use.
+        let user = wait_for("a token that is accepted", || async {
+            let user = Session::of(member.api(), "user").await;
+            let got = user.get("k").await;
+            got.map(|_| user).map_err(|said| format!("{kind:?}: {said:?}"))
+        })
+        .await;
         // Using the token does not extend its life.
-        let deadline = Instant::now() + TIMEOUT;
-        let mut good = 0;
-        loop {
-            match user.get("k").await {
-                Ok(_) => good += 1,
-                Err(said) => {
-                    assert_eq!(said, invalid(), "{kind:?}");
-                    break;
-                }
-            }
-            assert!(Instant::now() < deadline, "{kind:?}: it does not expire");
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-        assert!(good > 0, "{kind:?}");
+        let said = wait_for("the token to expire", || async {
+            user.get("k").await.err().ok_or_else(|| format!("{kind:?} accepts it"))
+        })
+        .await;
+        assert_eq!(said, invalid(), "{kind:?}");
     }))
     .await;
 }

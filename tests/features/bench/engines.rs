@@ -11,10 +11,8 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 use crate::kit::Process;
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::process::Setup;
-
-/// The longest time for any step, on a slow machine.
-const TIMEOUT: Duration = Duration::from_secs(300);
 
 fn bench(args: &str, dir: &Path) -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
@@ -379,9 +377,11 @@ fn servers_with_each_engine_and_an_etcd_share_one_report() {
         tempfile::tempdir_in(needs::disk()).unwrap(),
     );
     let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
+    // A stall can leave a round without requests. A workload fails only if all its rounds have
+    // none, and the other servers have their turns between them.
     let args = format!(
-        "server --quick --keys 50 --value-size 16 --clients 20 --versus etcd={} --versus-pid {} \
-         --json {} --html {}",
+        "server --quick --duration 300ms --rounds 6 --keys 50 --value-size 16 --clients 20 \
+         --versus etcd={} --versus-pid {} --json {} --html {}",
         etcd.client,
         etcd.pid(),
         json.display(),

@@ -9,6 +9,7 @@ use std::thread;
 use pki::{Authority, Leaf};
 use serde_json::Value;
 
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::etcdctl::etcdctl;
 use crate::kit::process::{Daemon, Setup};
 
@@ -47,7 +48,7 @@ impl Etcd {
 
     /// Runs a benchmark that must succeed without a single error.
     fn bench(&self, args: &str) -> Value {
-        let run = run(&format!("{args} --json --endpoints {}", self.endpoint()));
+        let run = run(&format!("{args} {} --json --endpoints {}", timeouts(), self.endpoint()));
         assert_eq!((run.code, &run.err[..]), (0, ""), "{}", run.out);
         let report = run.json();
         assert_eq!(report["servers"][0]["error_count"], 0, "{report:#}");
@@ -65,6 +66,11 @@ impl Run {
     fn json(&self) -> Value {
         serde_json::from_str(&self.out).unwrap_or_else(|error| panic!("{error}: {}", self.out))
     }
+}
+
+/// The flags that let the benchmark wait as long as [`TIMEOUT`].
+fn timeouts() -> String {
+    format!("--dial-timeout {0}s --stall-timeout {0}s", TIMEOUT.as_secs())
 }
 
 fn run(args: &str) -> Run {
@@ -246,9 +252,10 @@ fn an_open_loop_accounts_for_each_request_that_was_due() {
 fn compaction_runs_beside_the_load() {
     needs::require!(Slow);
     let etcd = Etcd::start();
-    let put = "put --duration 3s --warmup 200ms --compact-interval 100ms --compact-index-delta 5";
+    let put = "put --total 600 --rate 400 --warmup 200ms --compact-interval 100ms \
+               --compact-index-delta 5";
     let outcome = etcd.bench(put);
-    assert!(outcome["requests"].as_u64().unwrap() > 10);
+    assert_eq!(outcome["requests"], 600);
     let old = etcd.etcdctl(&["get", "x", "--rev=2"]);
     let error = String::from_utf8(old.stderr).unwrap();
     assert!(error.contains("required revision has been compacted"), "{error}");
@@ -291,7 +298,7 @@ fn puts_of_a_user_while_others_log_in() {
         assert!(output.status.success(), "{command}: {output:?}");
     }
     let outcome =
-        etcd.bench("put --duration 2s --clients 4 --threads 2 --conns 2 --user root:se:cret");
+        etcd.bench("put --total 200 --clients 4 --threads 2 --conns 2 --user root:se:cret");
     assert_eq!(outcome["kinds"].as_array().unwrap().len(), 1, "{outcome:#}");
     let endpoint = etcd.endpoint();
     let args = "put --duration 3s --clients 4 --logins 4 --user root:se:cret";
@@ -393,9 +400,8 @@ fn watchers_follow_both_servers_through_all_rounds() {
 fn a_server_that_comes_back_is_used_again() {
     needs::require!(Slow);
     let mut etcd = Etcd::start();
-    let args = "put --sequential-keys --total 8000 --rate 2000 --clients 4 --conns 2 --json \
-                --dial-timeout 60s --endpoints";
-    let args = format!("{args} {}", etcd.endpoint());
+    let args = "put --sequential-keys --total 8000 --rate 2000 --clients 4 --conns 2 --json";
+    let args = format!("{args} {} --endpoints {}", timeouts(), etcd.endpoint());
     let bench = thread::spawn(move || run(&args));
     while etcd.count("Count") == 0 && !bench.is_finished() {}
     etcd.server.child.kill();

@@ -5,6 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Browser, all_ways};
 use crate::kit::browser::{b64, column, texts};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::Deck;
 use crate::kit::login::{CHEAP, password};
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -126,7 +127,7 @@ fn a_login_without_a_quorum_names_the_cause() {
             (format!("--endpoints=127.0.0.1:{port}"), format!("root:{}", password("root")));
         for words in [&["user", "add", &root][..], &["auth", "enable"]] {
             let mut ctl = std::process::Command::new(crate::kit::process::BINARY);
-            ctl.env_clear().args(["ctl", &endpoints, "--command-timeout=60s"]).args(words);
+            ctl.env_clear().args(["ctl", &endpoints]).args(ctl_timeouts()).args(words);
             let output = ctl.output().unwrap();
             assert!(output.status.success(), "{output:?}");
         }

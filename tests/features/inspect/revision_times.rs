@@ -22,7 +22,8 @@ async fn time_of(user: &User, revision: i64) -> Result<i64, Unknown> {
 /// Returns a new revision whose mark is complete, and its time. A starved member knows no time,
 /// so this may take several writes.
 async fn timed_put(user: &User) -> (i64, i64) {
-    for _ in 0..20 {
+    let began = std::time::Instant::now();
+    while began.elapsed() < launcher::TIMEOUT {
         let (before, revision, after) = (now(), user.put(b"k", b"v").await, now());
         while let Ok(time) = time_of(user, revision).await {
             assert!((before - 3000..=after).contains(&time), "{time} for {before} to {after}");

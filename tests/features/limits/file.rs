@@ -4,6 +4,7 @@ use super::{Ctl, Rules, assert_refused, example, metric, wait_metric};
 use crate::kit::browser::Browser;
 use crate::kit::login::Session;
 use crate::kit::process::Setup;
+use crate::kit::rig::wait_for;
 use crate::kit::server::{Kind, Member};
 
 const ONE_KEY: &str = "- name: few\n  prefix: /a/\n  max-keys: 1\n";
@@ -25,8 +26,9 @@ async fn a_changed_file_is_read_again_and_a_bad_one_changes_nothing() {
     let (port, anyone) = (member.client_port, Session::nobody(member.api()));
     let ctl = Ctl::at(port);
     anyone.put("/a/1", "").await.unwrap();
-    assert_refused(anyone.put("/a/2", "").await, "few");
+    // A write waits only briefly for a current count, and is then judged by the last one.
     wait_metric(port, "quorate_limit_used_ratio", "few", |used| used == 1.0).await;
+    assert_refused(anyone.put("/a/2", "").await, "few");
     wait_metric(port, "quorate_limit_last_refusal_timestamp_seconds", "few", |at| at > 0.0).await;
     assert_eq!(metric(port, "quorate_limit_requests_total", "refused").await, 1.0);
     let shown = Browser::on_member(port).ok("limits", serde_json::json!({})).await;
@@ -73,9 +75,13 @@ async fn a_trial_shows_what_a_file_would_refuse_and_refuses_nothing() {
             anyone.put("/f/k", "").await.unwrap();
         }
     };
-    let text = tokio::select! { text = ctl.ok(&line) => text, () = writes => unreachable!() };
+    // On a busy machine, a trial may pass without a write.
+    let trial = wait_for("a trial that sees a write", || async {
+        let text = ctl.ok(&line).await;
+        if text.contains("frozen would have refused or delayed") { Ok(text) } else { Err(text) }
+    });
+    let text = tokio::select! { text = trial => text, () = writes => unreachable!() };
     assert!(text.contains("teams would refuse new keys of /t/big/.\n"), "{text}");
-    assert!(text.contains("frozen would have refused or delayed"), "{text}");
     assert_eq!(ctl.ok("limit list").await, "No limit is in force.\n");
 
     for name in ["kubernetes.yml", "shared-configuration.yml"] {

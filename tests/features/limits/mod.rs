@@ -18,6 +18,7 @@ use serde_json::Value;
 use tempfile::TempDir;
 use tonic::Code;
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::page::{fetch, parse};
 use crate::kit::process::BINARY;
 use crate::kit::rig::wait_for;
@@ -60,7 +61,7 @@ pub struct Ctl(pub Vec<String>);
 
 impl Ctl {
     pub fn at(port: u16) -> Ctl {
-        Ctl(vec![format!("--endpoints=127.0.0.1:{port}"), "--command-timeout=30s".to_owned()])
+        Ctl([&[format!("--endpoints=127.0.0.1:{port}")], &ctl_timeouts()[..]].concat())
     }
 
     fn with(&self, flag: &str) -> Ctl {

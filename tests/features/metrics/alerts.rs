@@ -17,6 +17,7 @@ use tonic::Status;
 
 use super::deploy::{deploy, read};
 use crate::faults::cluster::corrupt;
+use crate::kit::deadlines::{ATTEMPT, TIMEOUT};
 use crate::kit::deck::Deck;
 use crate::kit::page::{Prometheus, fetch};
 use crate::kit::peers;
@@ -258,7 +259,7 @@ async fn restart(cluster: &mut Cluster, prometheus: &Prometheus, job: &str) {
 /// More writes than a member takes whose engine commits nothing.
 async fn outrun_engine(cluster: &Cluster) {
     cluster.fail(0, "beforeCommit", "sleep(600000)").await;
-    let client = cluster.client_within(0, Duration::from_secs(3));
+    let client = cluster.client_within(0, ATTEMPT);
     let mut writes = tokio::task::JoinSet::new();
     for batch in 0..900 {
         let put = |n: i32| pb::RequestOp {
@@ -303,8 +304,7 @@ async fn raise_corrupt(client: &Client) {
 /// A watcher that reads nothing while much changes, and more connections than the member has
 /// descriptors for.
 async fn misbehave(cluster: &Cluster) -> (crate::kit::rig::client::Watching, Vec<TcpStream>) {
-    // These large puts share one thread with the clients of all other faults.
-    let client = cluster.client_within(0, Duration::from_secs(30));
+    let client = cluster.client_within(0, TIMEOUT);
     let watching = client.watch_all(0).await.unwrap();
     for n in 0..60 {
         client.put(&format!("{}", n % 4), vec![b'w'; 1_000_000]).await.unwrap();

@@ -13,6 +13,7 @@ use sha2::{Digest, Sha256};
 
 use super::{ROOT, ctl, enable_auth, endpoints, etcd, must, start};
 use crate::kit::apiserver::ApiServer;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, flag, shows};
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -40,7 +41,7 @@ impl Rehearsal {
             "--keepalive-time=0",
             &flag("scratch", scratch.path()),
         ]);
-        command.args(["--dial-timeout=60s", "--command-timeout=60s"]).args(args);
+        command.args(ctl_timeouts()).args(args);
         // A server that inherited it would not start.
         command
             .env("ETCD_CONFIG_FILE", "/nonexistent")

@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -10,6 +10,7 @@ use tokio::net::TcpStream;
 use tonic::Code;
 
 use super::Front;
+use crate::kit::deadlines::{ATTEMPT, BRIEFLY};
 use crate::kit::ports::free_address;
 use crate::kit::process::{Http, Setup, http};
 use crate::kit::rig::wait_for;
@@ -109,7 +110,7 @@ async fn each_event_of_a_stream_arrives_at_once() {
             // The watch may begin only now, so it is told again.
             let path = format!("/v2/keys/k?value={value}");
             assert!(http(front.address, "PUT", &path, &[]).status < 300);
-            let next = tokio::time::timeout(Duration::from_millis(500), stream.read(&mut buffer));
+            let next = tokio::time::timeout(BRIEFLY, stream.read(&mut buffer));
             if let Ok(len) = next.await {
                 read += std::str::from_utf8(&buffer[..len.unwrap()]).unwrap();
             }
@@ -181,7 +182,7 @@ async fn a_proxy_follows_its_cluster_through_the_replacement_of_all_members() {
         let mut kv = api.kv.clone();
         async move {
             // A put that was passed on to the old leader is answered only at the end of its time.
-            let put = tokio::time::timeout(Duration::from_secs(2), kv.put(put_of("k"))).await;
+            let put = tokio::time::timeout(ATTEMPT, kv.put(put_of("k"))).await;
             let put = put.map_err(|error| error.to_string())?;
             put.map(drop).map_err(|error| error.to_string())
         }

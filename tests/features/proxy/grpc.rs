@@ -190,7 +190,7 @@ async fn leases_are_renewed_for_all_who_ask() {
         let member = Member::start(kind).await;
         let front = front(&member, &[]).await;
         let mut api = front.api();
-        api.grant(60, 7).await.unwrap();
+        api.grant(600, 7).await.unwrap();
         let mut streams = Vec::new();
         for _ in 0..3 {
             let (requests, receiver) = tokio::sync::mpsc::channel(8);
@@ -201,7 +201,7 @@ async fn leases_are_renewed_for_all_who_ask() {
             streams.push((requests, call.await.unwrap().into_inner()));
         }
         for (requests, mut replies) in streams {
-            for (id, ttl) in [(7, 60), (8, 0), (7, 60)] {
+            for (id, ttl) in [(7, 600), (8, 0), (7, 600)] {
                 let reply = replies.message().await.unwrap().unwrap();
                 assert_eq!((reply.id, reply.ttl), (id, ttl));
             }
@@ -248,7 +248,7 @@ async fn a_namespace_hides_all_other_keys() {
         watching.created(pb::WatchCreateRequest { range_end: "\0".into(), ..watch_of("\0") }).await;
         outside.put("a", "").await;
         outside.put("o", "").await;
-        let lease = api.grant(60, 0).await.unwrap().id;
+        let lease = api.grant(600, 0).await.unwrap().id;
         outside.put_leased("p", "", lease).await;
         let put = api.put_leased("k", "1", lease).await;
         assert_eq!(events(&mut watching).await.1, [("k".to_owned(), put)]);
@@ -376,7 +376,7 @@ async fn tokens_of_clients_count_at_the_member() {
 async fn proxies_that_register_are_the_members_that_clients_see() {
     for kind in behind() {
         let member = Member::start(kind).await;
-        let registered = ["--resolver-prefix=proxies", "--resolver-ttl=60"];
+        let registered = ["--resolver-prefix=proxies", "--resolver-ttl=600"];
         let mut fronts = Vec::new();
         for url in ["--advertise-client-url=a:1", "--advertise-client-url=b:1"] {
             fronts.push(front(&member, &[&registered[..], &[url]].concat()).await);

@@ -112,7 +112,7 @@ async fn a_key_with_a_lease_is_not_owned() {
     let front = front(&member, &[PREFIX]).await;
     let mut api = front.api();
     own(&front, "k").await;
-    let lease = api.grant(60, 0).await.unwrap().id;
+    let lease = api.grant(600, 0).await.unwrap().id;
     api.put_leased("k", "1", lease).await;
     assert_eq!(value(&mut api, "k").await.as_deref(), Some("1"));
     assert_eq!(value(&mut api, "k").await.as_deref(), Some("1"));

@@ -4,6 +4,7 @@ use std::net::TcpStream;
 use std::process::{Command, Stdio};
 
 use crate::kit::ctl::Running;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers;
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, Daemon, Setup, wait_for};
@@ -34,9 +35,8 @@ fn ctl_takes_the_endpoints_that_etcdctl_takes() {
         format!("[{at},{at},{at}]"),
         format!("\"{at}\","),
     ] {
-        let line = format!(
-            "--endpoints={endpoints} --max-request-bytes=-1 --dial-timeout=60s --command-timeout=60s put k v"
-        );
+        let timeouts = ctl_timeouts().join(" ");
+        let line = format!("--endpoints={endpoints} --max-request-bytes=-1 {timeouts} put k v");
         assert_eq!(must(&mut quorate(&setup, &format!("ctl {line}"))), "OK\n");
         if let Some(release) = &release {
             assert_eq!(

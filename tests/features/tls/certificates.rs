@@ -2,7 +2,6 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use pki::Issued;
 use pki::certificates::{Case, Cases};
@@ -14,6 +13,7 @@ use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
 use crate::kit::peers;
 use crate::kit::process::{BINARY, Daemon, Setup};
@@ -63,9 +63,8 @@ fn certificates_are_judged_as_by_etcd() {
         let mut wrong = Vec::new();
         for Case { what, shown, go, client: as_client, .. } in &cases.all {
             let client = client(&deck, shown);
-            let within = Duration::from_secs(20);
             let ask = async |port| {
-                tokio::time::timeout(within, connect(port, &client)).await.expect("an answer")
+                tokio::time::timeout(TIMEOUT, connect(port, &client)).await.expect("an answer")
             };
             let (ours, theirs) = (ask(our_port).await, ask(their_port).await);
             if (ours.is_ok(), theirs.is_ok()) != (*as_client, *go) {

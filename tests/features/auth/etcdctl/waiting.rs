@@ -105,17 +105,17 @@ async fn queue(root: &Session, name: &str, count: usize) -> Vec<i64> {
 /// The output and the ends of the commands that hold a lock in turn.
 async fn told_of_locks(pair: &Pair, member: &Member, root: &Session) -> Vec<String> {
     let mut told = Vec::new();
-    let mut holder = running(pair, member, user("both"), &["lock", "b/l", "--ttl", "7"]);
+    let mut holder = running(pair, member, user("both"), &["lock", "b/l", "--ttl", "700"]);
     told.push(lines(member, &mut holder, 1));
     let [lease] = queue(root, "b/l", 1).await[..] else { unreachable!("there is one") };
     let request = root.ask(pb::LeaseTimeToLiveRequest { id: lease, keys: false });
     let left = root.api.lease.clone().lease_time_to_live(request).await.unwrap().into_inner();
-    assert_eq!(left.granted_ttl, 7, "{:?}", member.kind);
+    assert_eq!(left.granted_ttl, 700, "{:?}", member.kind);
 
     // One caller that waits and leaves, and another caller that waits and gets the lock.
-    let leaving = running(pair, member, user("each"), &["lock", "b/l"]);
+    let leaving = running(pair, member, user("each"), &["lock", "b/l", "--ttl", "700"]);
     queue(root, "b/l", 2).await;
-    let mut behind = running(pair, member, ROOT, &["lock", "b/l", "echo", "held"]);
+    let mut behind = running(pair, member, ROOT, &["lock", "b/l", "--ttl", "700", "echo", "held"]);
     queue(root, "b/l", 3).await;
     leaving.terminate();
     told.push(format!("{:?}", end(member, leaving)));
