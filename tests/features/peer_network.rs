@@ -44,12 +44,12 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
 use tonic::transport::{Channel, Endpoint};
 
-/// Within this long whatever a test waits for must have happened.
-const TIMEOUT: Duration = Duration::from_secs(20);
+use crate::kit::process::{Daemon, Setup, TIMEOUT};
+
 const CLUSTER: ClusterId = ClusterId(0xc1);
 /// The node with this ID announces no stamped proposals.
 const WITHOUT_STAMPS: u64 = 0xe7cd;
-const OPTIONS: Options = Options { read_timeout: Duration::from_secs(5) };
+const OPTIONS: Options = Options { read_timeout: TIMEOUT };
 
 /// The messages for raft.
 #[derive(Clone, PartialEq, Debug)]
@@ -212,7 +212,7 @@ impl Node {
             cluster_id: members.cluster_id,
             local: id,
             own_urls: vec![Url::parse(&url).unwrap()],
-            dialer: Dialer::clear(Duration::from_secs(2)),
+            dialer: Dialer::clear(TIMEOUT),
             announcement: Announcement {
                 stamped_proposals: id.0 != WITHOUT_STAMPS,
                 ..Announcement::default()
@@ -970,19 +970,15 @@ fn snapshots_that_are_not_in_order_are_refused_and_leave_nothing() {
 
 /// A cluster of one real etcd, which ends with this value.
 struct Etcd {
-    _server: crate::kit::etcd::Etcd,
-    _dir: TempDir,
+    _server: Daemon,
     client_url: String,
     peer_url: String,
 }
 
 impl Etcd {
     fn start() -> Etcd {
-        let dir = TempDir::new().unwrap();
-        let server =
-            crate::kit::etcd::Etcd::start(&dir.path().join("data"), &["--snapshot-count=100"]);
-        let [client_url, peer_url] = [server.client, server.peer].map(|at| format!("http://{at}"));
-        Etcd { _server: server, _dir: dir, client_url, peer_url }
+        let setup = Setup::of(crate::kit::tools::etcd(), &["--snapshot-count=100"]);
+        Etcd { _server: setup.start(), client_url: setup.client_url(), peer_url: setup.peer_url() }
     }
 
     fn channel(&self) -> Channel {

@@ -6,8 +6,9 @@ pub mod azurite;
 pub mod browser;
 pub mod check;
 pub mod ctl;
+pub mod deadlines;
 pub mod deck;
-pub mod etcd;
+pub mod etcdctl;
 pub mod login;
 pub mod manual;
 pub mod page;
@@ -22,4 +23,4 @@ pub mod server;
 pub mod tmpfs;
 pub mod tools;
 
-pub use launcher::{Process, member_flags, ports, sole_member_flags};
+pub use launcher::{Process, ports};

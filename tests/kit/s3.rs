@@ -9,12 +9,12 @@ use std::net::{SocketAddr, TcpStream};
 use std::path::Path;
 use std::process::Command;
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use seeded::Random;
 use tempfile::{TempDir, TempPath};
 
 use crate::kit::Process;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::ports::{free_address, free_listener, free_port};
 use crate::kit::process::{TIMEOUT, wait_for};
 
@@ -231,7 +231,7 @@ impl S3Proxy {
 impl Drop for S3Proxy {
     /// Wakes the listener's thread, which ends.
     fn drop(&mut self) {
-        TcpStream::connect_timeout(&self.address, Duration::from_secs(1)).ok();
+        TcpStream::connect_timeout(&self.address, ATTEMPT).ok();
     }
 }
 
@@ -249,7 +249,7 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         let (mut store, mut reply) = (TcpStream::connect(server)?, Vec::new());
         // SeaweedFS sometimes leaves a request unanswered. The client has to retry it while the
         // test still waits.
-        store.set_read_timeout(Some(TIMEOUT / 4))?;
+        store.set_read_timeout(Some(5 * ATTEMPT))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
         store.write_all(&[head.as_bytes(), &body].concat())?;
         store.read_to_end(&mut reply).map(|_| reply)
