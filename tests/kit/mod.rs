@@ -6,6 +6,7 @@ pub mod azurite;
 pub mod browser;
 pub mod check;
 pub mod ctl;
+pub mod deadlines;
 pub mod deck;
 pub mod etcd;
 pub mod login;
