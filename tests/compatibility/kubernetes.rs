@@ -6,6 +6,7 @@ use pki::Leaf;
 use serde_json::{Value, json};
 
 use crate::kit::apiserver::{ApiServer, Watch, version};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::manual;
 use crate::kit::process::BINARY;
@@ -133,12 +134,7 @@ fn a_deleted_crd_comes_back_with_its_objects() {
         let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
         let ctl = |line: String| -> Value {
             let mut command = Command::new(BINARY);
-            command.env_clear().args([
-                "ctl",
-                "-wjson",
-                "--dial-timeout=60s",
-                "--command-timeout=60s",
-            ]);
+            command.env_clear().args(["ctl", "-wjson"]).args(ctl_timeouts());
             command.arg(format!("--endpoints=https://127.0.0.1:{}", cluster.client_ports()[0]));
             let output =
                 command.args(shows(&deck.ca, &files)).args(line.split(' ')).output().unwrap();

@@ -1,7 +1,9 @@
 //! Tests membership and leadership changes through the client API of real member processes.
 
+use crate::kit::deadlines::expiring;
 use crate::kit::page;
 use crate::kit::rig;
+use crate::kit::scenario::put_expiring;
 use std::os::unix::process::ExitStatusExt;
 use std::time::{Duration, Instant};
 
@@ -139,7 +141,7 @@ fn a_single_member_is_not_talked_into_losing_its_quorum() {
         // quorum.
         let second = add(&client, &["http://127.0.0.1:5"], false).await.unwrap();
         assert_eq!(second.members.len(), 2);
-        let hasty = cluster.client_within(0, Duration::from_secs(1));
+        let hasty = cluster.client_within(0, expiring(Duration::from_secs(1)));
         assert_eq!(hasty.put("k", "v").await.unwrap_err().code(), Code::DeadlineExceeded);
         wait_for("the member to stand down", || async {
             match client.status().await.map_err(|error| error.to_string())?.leader {
@@ -266,11 +268,13 @@ fn leadership_is_moved_and_handed_over() {
     });
 }
 
+/// The simulator checks that renewals come in time for a short lease, in
+/// `outages::a_short_lease_that_a_follower_renews_outlives_the_leader`.
 #[test]
 fn leases_are_kept_alive_through_any_member() {
     needs::require!(Slow);
     run(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::stock()).await;
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let leader = cluster.leader().await;
         let follower = cluster.follower().await;
         let client = cluster.client(follower);
@@ -297,36 +301,33 @@ fn leases_are_kept_alive_through_any_member() {
         assert_eq!(replies.message().await.unwrap().unwrap().id, 1);
         assert_eq!(said(replies.message().await), Ok(None));
 
-        let short = 1000;
-        let request = pb::LeaseGrantRequest { ttl: 5, id: short };
-        client.lease.clone().lease_grant(request).await.unwrap();
-        let put = pb::PutRequest { key: "leased".into(), lease: short, ..Default::default() };
+        let put = pb::PutRequest { key: "kept".into(), lease: 1, ..Default::default() };
         client.put_request(put).await.unwrap();
-        let now = left(&client, short).await.unwrap();
-        assert_eq!((now.granted_ttl, now.keys), (5, vec!["leased".into()]));
-        assert!((1..=5).contains(&now.ttl), "{}", now.ttl);
+        let now = left(&client, 1).await.unwrap();
+        assert_eq!((now.granted_ttl, now.keys), (6001, vec!["kept".into()]));
+        assert!((1..=6001).contains(&now.ttl), "{}", now.ttl);
         assert_eq!(left(&client, 51).await.unwrap().ttl, -1);
 
-        // A lease outlives its TTL while it is renewed, whichever member leads.
+        // A renewal restarts the TTL on the leader, whichever member leads.
         let mut stream = KeepAlive::open(&client).await;
-        let began = Instant::now();
-        while began.elapsed() < Duration::from_secs(6) {
-            assert_eq!(stream.renew(short).await, Ok(5));
-            tokio::time::sleep(Duration::from_millis(200)).await;
+        for kills_the_leader in [true, false] {
+            wait_for("the lease to age", async || {
+                let ttl = left(&client, 1).await.unwrap().ttl;
+                if ttl < 5999 { Ok(()) } else { Err(ttl.to_string()) }
+            })
+            .await;
+            let renewed = Instant::now();
+            assert_eq!(stream.renew(1).await, Ok(6001));
+            let ttl = left(&client, 1).await.unwrap().ttl;
+            assert!(ttl >= 6000 - renewed.elapsed().as_secs() as i64, "{ttl}");
+            if kills_the_leader {
+                cluster.kill(leader);
+                assert_eq!(stream.renew(1).await, Ok(6001));
+            }
         }
-        cluster.kill(leader);
-        let killed = Instant::now();
-        let mut renewed = killed;
-        while killed.elapsed() < Duration::from_secs(6) {
-            renewed = Instant::now();
-            assert_eq!(stream.renew(short).await, Ok(5));
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-        // A read of this member's own data, because the leader may just be changing on a busy
-        // machine.
-        let key = "leased".into();
-        let local = pb::RangeRequest { key, serializable: true, ..Default::default() };
-        assert_eq!(client.range(local).await.unwrap().kvs.len(), 1);
+
+        let granted = Instant::now();
+        let short = put_expiring(&client, "leased", 5).await;
         wait_for("the lease's end", || async {
             match client.get("leased").await.map_err(|error| error.to_string())? {
                 None => Ok(()),
@@ -334,7 +335,8 @@ fn leases_are_kept_alive_through_any_member() {
             }
         })
         .await;
-        assert!(renewed.elapsed() >= Duration::from_secs(5), "{:?}", renewed.elapsed());
+        assert!(granted.elapsed() >= Duration::from_secs(5), "{:?}", granted.elapsed());
+        assert!(client.get("kept").await.unwrap().is_some());
         assert_eq!(stream.renew(short).await, Ok(0));
     });
 }

@@ -24,6 +24,7 @@ use crate::kit::check::{
     self, Answer, Call, Change, Guard, Key, Kv, Operation, Outcome, Reply, Revision, Step, Summary,
     Time, Value, Violation,
 };
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::rig::client::{Client, certainly_failed, revision};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
@@ -59,7 +60,7 @@ impl Default for Load {
             seed: seeded::seed("LOAD_SEED"),
             clients_per_member: 3,
             pause_max: Duration::from_millis(40),
-            deadline: Duration::from_secs(3),
+            deadline: ATTEMPT,
             value_bytes: 0,
             ports: Vec::new(),
             are_leasing: false,

@@ -2,38 +2,25 @@
 //! checks the history at the end.
 
 use std::future::Future;
-use std::sync::{PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
+use quorate_proto::etcdserverpb as pb;
+
+use crate::kit::deadlines::{ATTEMPT, expiring};
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, TIMEOUT};
+use crate::kit::rig::{self, TIMEOUT, wait_for};
 
 /// Calls that are answered before and after what happens.
 const WARM: usize = 60;
 
-/// All tests share this lock. A test that measures times, or starts many members, holds it alone.
-static MACHINE: RwLock<()> = RwLock::new(());
-
 /// Runs a cluster of three under load through `event`. Afterwards it heals the cluster and checks
 /// it: all answers must be true, all writes kept, the watches without gaps, and the members equal.
 pub fn under_load(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)) {
-    // The lock protects no data that a failed test could leave behind.
-    let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-    healed(options, event);
-}
-
-/// Like [`under_load`], but with no other test of this binary beside it.
-pub fn measured(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)) {
-    let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
-    healed(options, event);
-}
-
-fn healed(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)) {
-    run(Load::default(), options, async |cluster, recorder| {
+    under_load_of(Load::default(), options, async |cluster, recorder| {
         event(cluster, recorder).await;
         cluster.heal();
         vec![0, 1, 2]
@@ -43,27 +30,6 @@ fn healed(options: Options, event: impl AsyncFnOnce(&mut Cluster, &mut Recorder)
 /// Like [`under_load`], but with another kind of load. `event` leaves the cluster whole, and
 /// returns the final members.
 pub fn under_load_of(
-    load: Load,
-    options: Options,
-    event: impl AsyncFnOnce(&mut Cluster, &mut Recorder) -> Vec<Node>,
-) {
-    let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-    run(load, options, event);
-}
-
-/// A test that brings its own cluster.
-pub fn with_own_cluster<T>(test: impl Future<Output = T>) -> T {
-    let _shared = MACHINE.read().unwrap_or_else(PoisonError::into_inner);
-    rig::run(test)
-}
-
-/// Like [`with_own_cluster`], but with no other test of this binary beside it.
-pub fn with_own_clusters_alone<T>(test: impl Future<Output = T>) -> T {
-    let _alone = MACHINE.write().unwrap_or_else(PoisonError::into_inner);
-    rig::run(test)
-}
-
-fn run(
     load: Load,
     options: Options,
     event: impl AsyncFnOnce(&mut Cluster, &mut Recorder) -> Vec<Node>,
@@ -81,9 +47,48 @@ fn run(
     });
 }
 
-/// The bound on how long there may be no writes after a leader is lost.
-pub fn outage_max(options: &Options) -> Duration {
-    2 * options.election() + Duration::from_secs(1)
+/// A test that brings its own cluster.
+pub fn with_own_cluster<T>(test: impl Future<Output = T>) -> T {
+    rig::run(test)
+}
+
+pub use with_own_cluster as with_own_clusters_alone;
+
+/// Gives members 1 and 2 an election timeout that outlasts any stall. Member 0 keeps that of
+/// `options`, so that the cluster forms as soon as usual, but it cannot depose a leader alone.
+///
+/// So a test can assert the term while member 1 leads, and the cause of a change of leader while
+/// member 0 leads.
+pub fn with_patient_peers(options: Options) -> Options {
+    let patient = vec!["--election-timeout=20000".to_owned()];
+    Options { own_args: vec![Vec::new(), patient.clone(), patient], ..options }
+}
+
+/// Waits until a write through each of `nodes` is acknowledged.
+pub async fn wait_writable(cluster: &Cluster, nodes: &[Node]) {
+    for &node in nodes {
+        // A write that is forwarded to a lost leader may never be answered.
+        let client = cluster.client_within(node, ATTEMPT);
+        wait_for("a write", async || {
+            client.put("!writable", "").await.map_err(|error| format!("member {node}: {error}"))
+        })
+        .await;
+    }
+}
+
+/// Puts `key` with a new lease of `ttl` seconds, and returns the lease. A stall can end so short a
+/// lease before it has its key, and then another one is granted.
+pub async fn put_expiring(client: &Client, key: &str, ttl: i64) -> i64 {
+    wait_for("a key with a lease", async || {
+        let granted = client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl, id: 0 }).await;
+        let lease = granted.expect("a lease").into_inner().id;
+        let put = pb::PutRequest { key: key.to_owned().into(), lease, ..Default::default() };
+        match client.put_request(put).await {
+            Err(status) if status.code() == tonic::Code::NotFound => Err(status.to_string()),
+            put => Ok(put.map(|_| lease).expect("a put")),
+        }
+    })
+    .await
 }
 
 /// Everyone but `node`, of three.
@@ -94,7 +99,7 @@ pub fn others(node: Node) -> Vec<Node> {
 /// Checks that writes through this member are not acknowledged, and that it answers only reads of
 /// old state.
 pub async fn cannot_serve(cluster: &Cluster, node: Node) {
-    let client = cluster.client_within(node, Duration::from_secs(2));
+    let client = cluster.client_within(node, expiring(Duration::from_secs(2)));
     let (written, read) = tokio::join!(client.put("!cut off", ""), client.get("!cut off"));
     assert!(written.is_err(), "member {node} acknowledged a write without a quorum");
     assert!(read.is_err(), "member {node} answered a linearizable read without a quorum");
@@ -152,4 +157,13 @@ pub async fn metric(cluster: &Cluster, node: Node, name: &str) -> f64 {
         (series == name).then(|| value.parse::<f64>().expect("a metric is a number"))
     };
     page.lines().filter_map(value).sum()
+}
+
+/// Waits until [`metric`] is `wanted`.
+pub async fn wait_metric(cluster: &Cluster, node: Node, name: &str, wanted: f64) {
+    wait_for(name, async || {
+        let value = metric(cluster, node, name).await;
+        if value == wanted { Ok(()) } else { Err(value.to_string()) }
+    })
+    .await;
 }

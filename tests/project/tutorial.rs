@@ -120,12 +120,13 @@ impl Shell {
         fs::create_dir(&home).unwrap();
         let file = File::options().create(true).append(true).open(&output).unwrap();
         let programs = Path::new(BINARY).parent().unwrap().display();
+        let timeout = format!("{}s", launcher::TIMEOUT.as_secs());
         let mut bash = Command::new(needs::path("bash"));
         bash.env_clear()
             .env("PATH", format!("{programs}:{}", std::env::var("PATH").unwrap()))
             // A busy machine must cause neither a timeout nor an election, which may drop a write.
-            .env("ETCDCTL_DIAL_TIMEOUT", "30s")
-            .env("ETCDCTL_COMMAND_TIMEOUT", "30s")
+            .env("ETCDCTL_DIAL_TIMEOUT", &timeout)
+            .env("ETCDCTL_COMMAND_TIMEOUT", &timeout)
             .env("ETCD_ELECTION_TIMEOUT", "3000")
             .current_dir(&home)
             .process_group(0)

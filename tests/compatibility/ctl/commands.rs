@@ -3,6 +3,7 @@
 use quorate_proto::etcdserverpb as pb;
 
 use super::{FORMATS, SIMPLE, compare, compare_shapes, grant, sides, told};
+use crate::kit::deadlines::ctl_timeouts;
 
 #[tokio::test]
 async fn keys() {
@@ -293,7 +294,8 @@ async fn the_cluster() {
     for (format, url) in [("simple", "http://127.0.0.1:1"), ("json", "http://127.0.0.1:2")] {
         let [ours, theirs] = sides.each_ref().map(|side| {
             // A busy disk may take longer than the default.
-            let patience = "--command-timeout=60s";
+            let [_, patience] = &ctl_timeouts();
+            let patience = patience.as_str();
             let url = ["--peer-urls", url, patience];
             let add = [&["member", "add", "m2", "--learner", "-w", format][..], &url].concat();
             let (text, code) = told(side, &side.run(&add, ""));

@@ -5,7 +5,8 @@ use std::time::{Duration, Instant};
 
 use super::{Side, error, sides, told};
 use crate::kit::ctl::Running;
-use crate::kit::server::TIMEOUT;
+use crate::kit::deadlines::ctl_timeouts;
+use crate::kit::server::{Kind, TIMEOUT};
 
 fn put(side: &Side, key: &str, value: &str) {
     let output = side.run(&["put", key, value], "");
@@ -35,7 +36,8 @@ async fn watches() {
         assert!(side.run(&["del", "a"], "").status.success());
         let mut seen = Vec::new();
         let mut watch = |args: &[&str], lines: usize| {
-            let mut running = Running::start(side.command(args));
+            let is_etcd = Some(side.member.kind) == Kind::etcd();
+            let mut running = Running::watch_past(|| side.command(args), lines, is_etcd);
             seen.push(running.lines(lines));
         };
         watch(&["watch", "a", "--rev", "2", "--prev-kv"], 13);
@@ -188,7 +190,8 @@ async fn elections_are_observed() {
         let at = ["--endpoints", &elector.member.endpoint()].map(str::to_owned);
         let listen = |args: &[&str]| {
             let mut command = std::process::Command::new(&observer.program);
-            std::os::unix::process::CommandExt::arg0(&mut command, "etcdctl").args(&at).args(args);
+            std::os::unix::process::CommandExt::arg0(&mut command, "etcdctl").args(&at);
+            command.args(ctl_timeouts()).args(args);
             Running::start(command)
         };
         let mut early = listen(&["elect", "-l", "e"]);

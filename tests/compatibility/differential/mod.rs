@@ -9,6 +9,7 @@
 //! `DIFF_ALL=1` continues after the first difference, and lists one of each kind without minimising
 //! the steps.
 
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::server;
 
 mod call;
@@ -81,6 +82,9 @@ fn list(difference: Difference) {
     }
 }
 
+/// The number of seeds that run at once.
+const LANES: u64 = 3;
+
 fn runtime() -> tokio::runtime::Runtime {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap()
 }
@@ -100,8 +104,9 @@ fn the_same_requests_have_the_same_answers() {
     // While one pair of members waits, another is at work.
     let lane = || loop {
         let seed = next.fetch_add(1, Ordering::Relaxed);
-        if stop.load(Ordering::Relaxed) || started.elapsed() > time || alone && Some(seed) != first
-        {
+        // The first seeds run however late they begin.
+        let is_late = started.elapsed() > time && seed >= first.unwrap_or(0) + LANES;
+        if stop.load(Ordering::Relaxed) || is_late || alone && Some(seed) != first {
             return;
         }
         let ours = if seed.is_multiple_of(2) { Kind::Redb } else { Kind::Memory };
@@ -118,14 +123,14 @@ fn the_same_requests_have_the_same_answers() {
                     return list(difference);
                 }
                 stop.store(true, Ordering::Relaxed);
-                let setting = Setting { patience: Patience(Duration::from_secs(2)), ..setting };
+                let setting = Setting { patience: Patience(ATTEMPT), ..setting };
                 let found = minimise(setting, taken, difference, MINIMISING).await;
                 panic!("DIFF_SEED={seed} has a difference:\n{found}");
             }
         });
     };
     std::thread::scope(|scope| {
-        for _ in 0..3 {
+        for _ in 0..LANES {
             scope.spawn(lane);
         }
     });

@@ -9,6 +9,7 @@ use tonic::transport::Endpoint;
 use tonic::{Response, Status};
 
 use super::markers::Markers;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::login::{Session, secure};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
@@ -20,7 +21,7 @@ use crate::kit::server::{Api, get, kv, put_of};
 pub struct Observer(Vec<Session>);
 
 async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> Result<T, String> {
-    let answered = timeout(Duration::from_secs(5), call).await.map_err(|_| "no answer")?;
+    let answered = timeout(ATTEMPT, call).await.map_err(|_| "no answer")?;
     answered.map(Response::into_inner).map_err(|status| status.to_string())
 }
 

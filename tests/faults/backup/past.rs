@@ -5,6 +5,7 @@ use std::process::Command;
 use serde_json::Value;
 
 use super::{OFTEN, Store, assert_has, keys, moment, succeeded, text};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::scenario::with_own_cluster;
@@ -66,7 +67,7 @@ fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
             let mut command = Command::new(&store.program);
             command.args(["ctl", "revert", "/app/", "--prefix", "--yes", "--from", &store.url]);
             command.arg(format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port));
-            command.args(["--dial-timeout=60s", "--command-timeout=60s"]).args(args);
+            command.args(ctl_timeouts()).args(args);
             store.run(command)
         };
         let value = async || keys(&client, 0).await.swap_remove(0).value;

@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use super::{OFTEN, Store, assert_has, keys, start, succeeded, text, write};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::manual::command;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -21,6 +22,7 @@ async fn assert_warns_of_a_rival(cluster: &Cluster) {
     .await;
     let mut doctor = Command::new(BINARY);
     doctor.env_clear().args(["ctl", "doctor", "--endpoints", &cluster.client_url(leader)]);
+    doctor.args(ctl_timeouts());
     assert_has(&text(&doctor.output().unwrap().stdout), &["Another cluster with the same past"]);
 }
 

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use super::corrupt::{
     WRONG, busy, engine_of, filled, local_value, logged, logs_again, on_redb, restart_with,
 };
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -148,7 +149,7 @@ fn sound_members_are_equal_under_writes_and_compactions() {
         fill(&cluster.client(0), 30, 50_000).await;
         let mut load = tokio::task::JoinSet::new();
         for node in 0..3 {
-            load.spawn(busy(cluster.client_within(node, Duration::from_secs(2)), node));
+            load.spawn(busy(cluster.client_within(node, ATTEMPT), node));
             load.spawn(grant_leases(cluster.client(node)));
         }
         wait_for("a lease", || async {

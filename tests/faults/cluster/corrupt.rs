@@ -13,6 +13,7 @@ use quorate_core::types::Revision;
 use quorate_proto::{KeyValue, etcdserverpb as pb};
 use tonic::{Code, Status};
 
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -403,7 +404,7 @@ fn members_over_different_engines_are_found_equal() {
         let mut cluster = Cluster::start(Program::from_env(), 3, options).await;
         let mut load = tokio::task::JoinSet::new();
         for node in 0..3 {
-            load.spawn(busy(cluster.client_within(node, Duration::from_secs(2)), node));
+            load.spawn(busy(cluster.client_within(node, ATTEMPT), node));
         }
         // Each member leads for a while, and each restarts from its engine and its WAL.
         for next in 0..3 {

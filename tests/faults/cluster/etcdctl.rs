@@ -14,6 +14,7 @@ use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use serde_json::Value;
 
+use crate::kit::deadlines::{ATTEMPT, ctl_timeouts};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
@@ -64,10 +65,7 @@ const EXISTS: &str = "Error: etcdserver: Peer URLs already exists";
 
 impl Stage {
     async fn open(program: Program) -> Stage {
-        // An election timeout beyond the pauses of a busy machine, so that leadership moves only on
-        // request.
-        let options = Options { heartbeat_ms: 100, election_ms: 2000, ..Options::default() };
-        let cluster = Cluster::start(program, 3, options).await;
+        let cluster = Cluster::start(program, 3, Options::default()).await;
         let leader = cluster.leader().await;
         let mut cast = vec![leader];
         cast.extend((0..3).filter(|node| *node != leader));
@@ -132,6 +130,10 @@ impl Stage {
         etcdctl.env_clear().env("ETCDCTL_API", "3");
         etcdctl.env("PATH", std::env::var_os("PATH").unwrap_or_default());
         etcdctl.arg("--endpoints").arg(self.own(&endpoints.join(",")));
+        // A command has a timeout of its own only if it is expected to expire on some endpoint.
+        if !command.contains("--command-timeout") {
+            etcdctl.args(ctl_timeouts());
+        }
         etcdctl.args(self.own(command).split_ascii_whitespace()).stdin(Stdio::null());
         etcdctl.current_dir(self.cluster.path());
         let ended = tokio::task::spawn_blocking(move || etcdctl.output()).await;
@@ -227,7 +229,7 @@ impl Stage {
     }
 
     async fn view_of(&self, node: Node) -> Result<(u64, i64, String), tonic::Status> {
-        let client = self.cluster.client_within(node, Duration::from_secs(2));
+        let client = self.cluster.client_within(node, ATTEMPT);
         let leader = client.status().await?.leader;
         let revision = client.local_revision().await?;
         Ok((leader, revision, format!("{:?}", client.members().await?)))
@@ -384,7 +386,7 @@ const OTHERWISE: [Otherwise; 4] = [
     // 3.4 proposes the promotion of a member that was removed, and a follower asks the leader again
     // as long as that fails. Now the leader looks first whether it has such a learner.
     Otherwise {
-        command: "member promote ID-D --command-timeout=1s",
+        command: "member promote ID-D --command-timeout=5s",
         ours: "Error: etcdserver: member not found",
         theirs: "Error: context deadline exceeded",
     },
@@ -570,7 +572,7 @@ async fn a_member_joins(stage: &mut Stage) {
     stage.play("A", &["put k1 v1", "put k2 v2", "del k1"]).await;
 
     stage.cluster.run(node);
-    let learner = stage.cluster.client_within(node, Duration::from_secs(2));
+    let learner = stage.cluster.client_within(node, ATTEMPT);
     wait_for("the learner to catch up", || async {
         let members = stage.cluster.client(stage.cast[0]).members().await;
         let members = members.map_err(|error| error.to_string())?;
@@ -638,10 +640,10 @@ async fn a_member_leaves(stage: &mut Stage) {
     assert_eq!(status.code(), Some(0), "{:?}: the removed member", stage.cluster.program);
     stage.settle().await;
     stage.play("B", &["member list", "member remove ID-D"]).await;
-    stage.play("B", &["member promote ID-D --command-timeout=1s"]).await;
+    stage.play("B", &["member promote ID-D --command-timeout=5s"]).await;
     stage.play("A", &["move-leader ID-D", "member update ID-D --peer-urls=http://PEER-D"]).await;
     let (health, list) = tokio::join!(
-        stage.ask("DA", "endpoint health --command-timeout=1s"),
+        stage.ask("DA", "endpoint health --command-timeout=5s"),
         stage.ask("D", "member list --command-timeout=1s"),
     );
     stage.said.extend([health.0, list.0]);
@@ -653,12 +655,12 @@ async fn members_are_down(stage: &mut Stage) {
     let refused = stage.play_until_not(EXISTS, "A", TAKEN).await;
     assert!(refused.is_empty());
     let commands = &[
-        "endpoint status --cluster --command-timeout=2s -w table",
-        "endpoint status --cluster --command-timeout=2s -w json",
-        "endpoint health --cluster --command-timeout=2s",
-        "endpoint health --cluster --command-timeout=2s -w table",
-        "endpoint health --command-timeout=2s -w json",
-        "endpoint hashkv --command-timeout=2s",
+        "endpoint status --cluster --command-timeout=5s -w table",
+        "endpoint status --cluster --command-timeout=5s -w json",
+        "endpoint health --cluster --command-timeout=5s",
+        "endpoint health --cluster --command-timeout=5s -w table",
+        "endpoint health --command-timeout=5s -w json",
+        "endpoint hashkv --command-timeout=5s",
     ];
     stage.play_together("ABC", commands).await;
     let commands = &[

@@ -1,8 +1,6 @@
 //! Tests real members that lose their leader or their peers. `tests/faults/sim` has the cases that
 //! need exact timing.
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::health::HealthCheckRequest;
@@ -11,49 +9,42 @@ use quorate_proto::health::health_client::HealthClient;
 use tonic::Code;
 use tonic::transport::Endpoint;
 
+use crate::kit::deadlines::expiring;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, others, with_own_cluster};
+use crate::kit::scenario::{metric, others, wait_metric, with_own_cluster, with_patient_peers};
 
 #[test]
 fn writes_that_die_with_the_leader_take_effect_once() {
     needs::require!(Slow);
     with_own_cluster(async {
-        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
-        let leader = cluster.leader().await;
-        let rest = others(leader);
+        let options = with_patient_peers(Options { is_direct: true, ..Options::stock() });
+        let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
+        let (leader, rest) = (0, others(0));
         // Fast elections need the announcements of all voters.
         for node in &rest {
-            has_metric(&cluster, *node, "etcd_network_active_peers", 2.0).await;
+            wait_metric(&cluster, *node, "etcd_network_active_peers", 2.0).await;
         }
+        cluster.let_lead(leader).await;
         cluster.pause(leader);
-        let clients: Vec<_> =
-            rest.iter().map(|node| cluster.client_within(*node, Duration::from_secs(30))).collect();
+        let clients: Vec<_> = rest.iter().map(|node| cluster.client(*node)).collect();
         let puts = clients.iter().zip(["a", "b"]).map(async |(client, key)| {
             client.put(key, "").await.expect("a put");
             assert_eq!(client.get(key).await.unwrap().unwrap().version, 1);
         });
         let kill = async {
             for node in &rest {
-                has_metric(&cluster, *node, "etcd_server_proposals_pending", 1.0).await;
+                wait_metric(&cluster, *node, "etcd_server_proposals_pending", 1.0).await;
             }
             cluster.kill(leader);
         };
         tokio::join!(join_all(puts), kill);
         let new = cluster.leader().await;
+        cluster.wait_logged(new, 0, r#""cause":"link_down""#).await;
         assert!(metric(&cluster, new, "quorate_proposals_retried_total").await >= 1.0);
         assert_eq!(metric(&cluster, new, "quorate_leader_moves_total").await, 1.0);
-        cluster.wait_logged(new, 0, r#""cause":"link_down""#).await;
     });
-}
-
-async fn has_metric(cluster: &Cluster, node: usize, name: &str, wanted: f64) {
-    wait_for(name, async || {
-        let value = metric(cluster, node, name).await;
-        if value == wanted { Ok(()) } else { Err(value.to_string()) }
-    })
-    .await;
 }
 
 async fn health(cluster: &Cluster, node: usize) -> ServingStatus {
@@ -70,7 +61,7 @@ fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_of
         let options = Options { own_args, ..Options::brisk() };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         (0..2).for_each(|node| cluster.net.part(&[node], &others(node)));
-        has_metric(&cluster, 0, "quorate_isolated", 1.0).await;
+        wait_metric(&cluster, 0, "quorate_isolated", 1.0).await;
         let client = cluster.client(0).moving_on();
         let put = client.put("refused", "").await.unwrap_err();
         assert_eq!(
@@ -80,7 +71,7 @@ fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_of
         assert_eq!(client.get("refused").await.unwrap_err().message(), put.message());
         client.local_revision().await.expect("a serializable read");
 
-        let limit = 3 * cluster.options.election();
+        let limit = expiring(3 * cluster.options.election());
         let unmarked = cluster.client_within(0, limit);
         let switched_off = cluster.client_within(1, limit).moving_on();
         for client in [unmarked, switched_off] {
@@ -115,7 +106,7 @@ fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
         let id = cluster.client(1).lease.lease_grant(request).await.unwrap().into_inner().id;
         cluster.let_lead(1).await;
         cluster.net.part(&[0], &others(0));
-        has_metric(&cluster, 0, "quorate_isolated", 1.0).await;
+        wait_metric(&cluster, 0, "quorate_isolated", 1.0).await;
         let endpoints = cluster.client_ports().into_iter().map(|port| format!("127.0.0.1:{port}"));
         let mut renew = std::process::Command::new(Program::Quorate.path());
         renew.args(["ctl", "--endpoints", &Vec::from_iter(endpoints).join(",")]);
@@ -134,6 +125,6 @@ fn a_tie_breaker_hands_the_leadership_over() {
             Cluster::start(Program::Quorate, 3, Options { own_args, ..Options::default() }).await;
         cluster.let_lead(2).await;
         cluster.wait_logged(2, 0, r#""cause":"priority""#).await;
-        has_metric(&cluster, 2, "etcd_server_is_leader", 0.0).await;
+        wait_metric(&cluster, 2, "etcd_server_is_leader", 0.0).await;
     });
 }

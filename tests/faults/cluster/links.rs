@@ -1,13 +1,11 @@
 //! Tests asymmetric partitions and packet loss between members.
 
-use std::time::Instant;
-
 use futures_util::future::join_all;
 
 use crate::kit::record::Recorder;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Rule;
-use crate::kit::scenario::{cannot_serve, others, under_load};
+use crate::kit::scenario::{cannot_serve, others, under_load, wait_writable};
 
 #[test]
 fn nobody_hears_the_leader() {
@@ -35,8 +33,7 @@ fn the_leader_hears_nobody() {
 /// loses an election.
 async fn goes_on_without(cluster: &mut Cluster, recorder: &mut Recorder, leader: usize) {
     let rest = others(leader);
-    let outage = cluster.writable_after(&rest, Instant::now()).await;
-    println!("writable {outage:?} after the leader was cut off one way");
+    wait_writable(cluster, &rest).await;
     assert_ne!(cluster.leader_among(&rest).await, leader);
     useless_until_healed(cluster, recorder, leader).await;
 }

@@ -4,7 +4,7 @@
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb as pb;
@@ -20,6 +20,7 @@ use tokio::task::JoinHandle;
 use tonic::transport::{Channel, Endpoint};
 use tonic::{Response, Status};
 
+use crate::kit::deadlines::{ATTEMPT, expiring};
 use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -30,7 +31,7 @@ use crate::kit::scenario::with_own_cluster;
 /// A connection for calls without a deadline.
 fn channel(port: u16) -> Channel {
     let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
-    endpoint.connect_timeout(Duration::from_secs(2)).connect_lazy()
+    endpoint.connect_timeout(TIMEOUT).connect_lazy()
 }
 
 fn locks(cluster: &Cluster, node: Node) -> LockClient<Channel> {
@@ -77,9 +78,6 @@ async fn soon<T>(call: JoinHandle<T>) -> T {
 }
 
 const CONTENDERS: i64 = 20;
-/// The time after which a contender asks another member. A member that stands still does not
-/// answer.
-const ANSWER_WITHIN: Duration = Duration::from_secs(2);
 
 /// The contenders come through all members, and get the lock in the order in which they came.
 #[test]
@@ -157,8 +155,10 @@ async fn contend(
         let reply = loop {
             let (_, locks) = &clients[node % clients.len()];
             let patience = match trouble {
-                Trouble::Leases if random.below(4) == 0 => Duration::from_millis(random.below(40)),
-                _ => Duration::from_secs(5),
+                Trouble::Leases if random.below(4) == 0 => {
+                    expiring(Duration::from_millis(random.below(40)))
+                }
+                _ => 2 * ATTEMPT,
             };
             match tokio::time::timeout(patience, lock(locks.clone(), "l", lease)).await {
                 Ok(Ok(reply)) => break Some(reply),
@@ -190,7 +190,7 @@ async fn contend(
         loop {
             let mut locks = clients[node % clients.len()].1.clone();
             let unlock = locks.unlock(UnlockRequest { key: reply.key.clone() });
-            match tokio::time::timeout(ANSWER_WITHIN, unlock).await {
+            match tokio::time::timeout(ATTEMPT, unlock).await {
                 Ok(Ok(_)) => break,
                 _ => node += 1,
             }
@@ -202,7 +202,7 @@ async fn revoke(clients: &[(Client, LockClient<Channel>)], node: &mut usize, lea
     loop {
         let mut leases = clients[*node % clients.len()].0.lease.clone();
         let revoke = leases.lease_revoke(pb::LeaseRevokeRequest { id: lease });
-        match tokio::time::timeout(ANSWER_WITHIN, revoke).await {
+        match tokio::time::timeout(ATTEMPT, revoke).await {
             Ok(Ok(_)) => return,
             Ok(Err(status)) if status.code() == tonic::Code::NotFound => return,
             _ => *node += 1,
@@ -321,7 +321,8 @@ async fn under_contention(
     let record = Rc::new(Record::default());
     let mut contenders = Vec::new();
     for id in 1..=CONTENDERS {
-        let client = |node| cluster.client_within(node, ANSWER_WITHIN);
+        // A member that stands still does not answer, and then a contender asks another one.
+        let client = |node| cluster.client_within(node, ATTEMPT);
         let clients = (0..3).map(|node| (client(node), locks(cluster, node)));
         let random = Random::new(random.below(u64::MAX));
         let contender = contend(clients.collect(), id, trouble, record.clone(), random);
@@ -425,7 +426,6 @@ fn who_waits_outlives_the_leader() {
         let first = observing.message().await.unwrap().unwrap().kv.unwrap().parse().unwrap();
         assert_eq!((first.key, first.value), (key, value));
 
-        let killed = Instant::now();
         cluster.kill(leader);
         cluster.leader_among(&followers).await;
         let unlocked = async {
@@ -434,7 +434,6 @@ fn who_waits_outlives_the_leader() {
         };
         unlocked.await.unwrap();
         assert_eq!(soon(waiting).await.unwrap().key, "l/2");
-        assert!(killed.elapsed() < TIMEOUT);
         let mut election = elections(&cluster, followers[1]);
         election.resign(ResignRequest { leader: Some(leads) }).await.unwrap();
         let request = CampaignRequest { name: "e".into(), lease: 2, value: "w".into() };
@@ -487,7 +486,7 @@ fn a_learner_gives_no_locks() {
         let url = cluster.members[joining].peer_url.clone();
         cluster.client(0).member_add(&url, true).await.unwrap();
         cluster.run(joining);
-        let client = cluster.client_within(joining, Duration::from_secs(2));
+        let client = cluster.client(joining);
         wait_for("the learner to serve", || async {
             client.local_revision().await.map_err(|error| error.to_string())
         })

@@ -66,8 +66,10 @@ fn a_start_tells_whether_the_directory_belongs_to_the_cluster() {
         run_until(&mut cluster, OTHER_CLUSTER).await;
 
         let client = cluster.client(0);
-        wait_for("the removal", async || {
-            client.member_remove(id).await.map_err(|error| error.to_string())
+        wait_for("the removal", async || match client.member_remove(id).await {
+            // An election can lose the answer to an earlier attempt.
+            Err(status) if status.code() != tonic::Code::NotFound => Err(status.to_string()),
+            _ => Ok(()),
         })
         .await;
         cluster.members[2].data = own;

@@ -1,7 +1,5 @@
 //! Tests adding and removing members under client load.
 
-use std::time::Duration;
-
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -107,7 +105,7 @@ fn a_learner_is_added_and_promoted_and_a_member_removed() {
     under_load_of(Load::default(), Options::brisk(), async |cluster, recorder| {
         let learner = add(cluster, recorder, &[0, 1, 2], true).await;
         // The learner has the data, and refuses the calls that only voters answer.
-        let client = cluster.client_within(learner, Duration::from_secs(2));
+        let client = cluster.client(learner);
         wait_for("the learner to have data", || async {
             let local = client.local_revision().await.map_err(|error| error.to_string())?;
             if local > 1 { Ok(()) } else { Err(format!("it is at {local}")) }

@@ -12,6 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_telemetry::metrics::AT_ZERO;
 
+use crate::kit::deadlines::{ATTEMPT, expiring};
 use crate::kit::page::{described, fetch, parse};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -201,7 +202,7 @@ fn all_metrics_move() {
     with_own_cluster(async {
         // Most calls must succeed, and go to the member that led at the start. So there may be no
         // election.
-        let options = Options { election_ms: 2000, ..Options::brisk() };
+        let options = Options { election_ms: Options::default().election_ms, ..Options::brisk() };
         let options = options.with(&[
             "--snapshot-count=100",
             "--snapshot-catchup-entries=20",
@@ -254,7 +255,7 @@ fn all_metrics_move() {
                         tokio_stream::pending(),
                     );
                     let mut request = tonic::Request::new(asked);
-                    request.set_timeout(Duration::from_secs(3));
+                    request.set_timeout(expiring(Duration::from_secs(3)));
                     let unread = client.watch.clone().watch(request).await.unwrap();
                     fill(&client, 1500, 10_000).await;
                     tokio::time::sleep(Duration::from_millis(500)).await;
@@ -277,9 +278,9 @@ fn all_metrics_move() {
                 client.maintenance.clone().defragment(request).await.unwrap();
             })
             .await;
-        cluster.fail(leader, "raftBeforeLeaderSend", "1*sleep(200)").await;
         watcher
             .moves(&["etcd_server_heartbeat_send_failures_total"], async || {
+                cluster.fail(leader, "raftBeforeLeaderSend", "1*sleep(200)").await;
                 client.put("a", "2").await.unwrap();
             })
             .await;
@@ -289,8 +290,6 @@ fn all_metrics_move() {
                 cluster.client(others(leader)[0]).get("a").await.unwrap();
             })
             .await;
-        // The monitor looks once a second.
-        cluster.fail(leader, "beforeApplyOneEntryNormal", "1*sleep(2500)").await;
         watcher
             .moves(
                 &[
@@ -299,6 +298,8 @@ fn all_metrics_move() {
                     "quorate_admission_waiting",
                 ],
                 async || {
+                    // The monitor looks once a second.
+                    cluster.fail(leader, "beforeApplyOneEntryNormal", "1*sleep(2500)").await;
                     let put = || client.put("a", vec![b'3'; 600_000]);
                     tokio::try_join!(put(), put()).unwrap();
                 },
@@ -308,7 +309,6 @@ fn all_metrics_move() {
         // One falls behind so far that it needs a snapshot.
         let follower = others(leader)[0];
         let installing = "etcd_server_snapshot_apply_in_progress_total";
-        cluster.fail(follower, "applyBeforeOpenSnapshot", "1*sleep(500)").await;
         watcher
             .moves(
                 &[
@@ -319,6 +319,7 @@ fn all_metrics_move() {
                     "etcd_network_disconnected_peers_total",
                 ],
                 async || {
+                    cluster.fail(follower, "applyBeforeOpenSnapshot", "1*sleep(500)").await;
                     cluster.net.part(&[follower], &others(follower));
                     let leader = cluster.leader_among(&others(follower)).await;
                     fill(&cluster.client(leader), 300, 10).await;
@@ -368,8 +369,6 @@ fn all_metrics_move() {
             })
             .await;
 
-        // The member gives up calls without a quorum after 9 s. Its clients must not give up
-        // earlier.
         let client = cluster.client_within(leader, TIMEOUT);
         let cluster_id = client.status().await.unwrap().header.unwrap().cluster_id;
         let port = address(cluster.members[leader].peer_port);
@@ -383,8 +382,10 @@ fn all_metrics_move() {
         for path in ["/health", "/readyz"] {
             fetch(address(cluster.members[leader].client_port), path).unwrap();
         }
-        cluster.fail(leader, "walBeforeSync", "1*sleep(4000)").await;
-        client.put("a", "4").await.ok();
+        cluster.fail(leader, "walBeforeSync", "pause").await;
+        cluster.client_within(leader, ATTEMPT).put("a", "4").await.ok();
+        watcher.moves(&["quorate_disk_stalled", "quorate_disk_stalls_total"], async || {}).await;
+        cluster.fail_no_more(leader, "walBeforeSync").await;
         for node in (0..=learner).filter(|node| *node != leader) {
             cluster.kill(node);
         }

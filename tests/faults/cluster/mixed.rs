@@ -5,6 +5,7 @@ use std::process::Command;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::record::Load;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -68,7 +69,8 @@ fn a_long_name_that_an_etcd_took_ends_nobody() {
         let etcdctl = |node: usize, args: &[&str]| {
             let endpoint = format!("--endpoints=127.0.0.1:{}", ports[node]);
             let mut command = Command::new("etcdctl");
-            let output = command.env("ETCDCTL_API", "3").arg(endpoint).args(args).output();
+            command.env("ETCDCTL_API", "3").arg(endpoint).args(ctl_timeouts());
+            let output = command.args(args).output();
             let output = output.expect("these tests need etcdctl in PATH");
             match output.status.success() {
                 true => Ok(String::from_utf8_lossy(&output.stdout).into_owned()),

@@ -1,8 +1,6 @@
 //! Tests that members which do not belong to the cluster are rejected with a reason, and do not
 //! disrupt it.
 
-use std::time::Duration;
-
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -110,18 +108,17 @@ fn a_member_that_nobody_has_added() {
     });
 }
 
+/// The simulator has the bound, in
+/// `outages::a_joining_member_waits_ten_seconds_for_each_silent_peer`.
 #[test]
 fn a_member_that_joins_with_nobody_there() {
     needs::require!(Slow);
     with_own_cluster(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 2, Options::default());
         let stray = cluster.place_joining(&[0, 1]);
-        let started = std::time::Instant::now();
         let (status, log) = cluster.refused(stray).await;
         assert_eq!(status.code(), Some(1), "{status}: {log}");
         let why = "cannot fetch cluster info from peer urls";
         assert!(log.contains(why), "it does not say why: {log}");
-        // Two members, ten seconds at most for each.
-        assert!(started.elapsed() < Duration::from_secs(25), "{:?}", started.elapsed());
     });
 }

@@ -117,6 +117,8 @@ fn the_leader_lifts_the_alarm_of_a_removed_member() {
     });
 }
 
+/// Nothing shows that a member has let its turn pass. So the simulator checks that the others keep
+/// waiting, in `defragment::members_defragment_one_at_a_time`.
 #[test]
 #[cfg(any(debug_assertions, feature = "failpoints"))]
 fn files_near_their_quota_shrink_by_themselves_one_at_a_time() {
@@ -134,8 +136,6 @@ fn files_near_their_quota_shrink_by_themselves_one_at_a_time() {
         let first =
             wait_for("a defragmentation", async || (0..3).find(has_begun).ok_or_else(String::new))
                 .await;
-        // Nothing shows that a member has let its turn pass, and each has one in this time.
-        tokio::time::sleep(std::time::Duration::from_secs(11)).await;
         assert_eq!(Vec::from_iter((0..3).filter(has_begun)), [first]);
         for node in 0..3 {
             cluster.fail_no_more(node, "defragBeforeCopy").await;

@@ -1,21 +1,21 @@
 //! Tests what the clients of a real cluster see when a disk hangs.
 
 use std::cell::Cell;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tonic::Code;
 
+use crate::kit::deadlines::LONG_TTL;
 use crate::kit::rig;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{Pauses, wait_for};
-use crate::kit::scenario::{measured, metric, others, outage_max, page};
+use crate::kit::rig::wait_for;
+use crate::kit::scenario::{metric, page, under_load, wait_metric, with_patient_peers};
 
-/// A lease of the shortest life, kept alive over one member until the end.
+/// A lease that is kept alive over one member until the end.
 struct Kept {
     id: i64,
     keeper: JoinHandle<()>,
@@ -23,7 +23,7 @@ struct Kept {
 
 impl Kept {
     async fn new(client: Client, id: i64) -> Kept {
-        let request = pb::LeaseGrantRequest { ttl: 2, id };
+        let request = pb::LeaseGrantRequest { ttl: LONG_TTL, id };
         client.lease.clone().lease_grant(request).await.expect("a lease");
         let key = format!("!lease/{id}");
         let put = pb::PutRequest { key: key.into(), lease: id, ..Default::default() };
@@ -35,7 +35,7 @@ impl Kept {
                 if let Ok(answers) = client.lease.clone().lease_keep_alive(requests).await
                     && let Ok(Some(answer)) = answers.into_inner().message().await
                 {
-                    assert_eq!(answer.ttl, 2, "lease {id} is lost");
+                    assert_eq!(answer.ttl, LONG_TTL, "lease {id} is lost");
                 }
                 tokio::time::sleep(Duration::from_millis(300)).await;
             }
@@ -52,59 +52,40 @@ impl Kept {
     }
 }
 
-/// Reads from a member again and again, and records the longest duration of a read.
-fn read_on(client: Client) -> (Rc<Cell<Duration>>, JoinHandle<()>) {
-    let longest = Rc::new(Cell::new(Duration::ZERO));
-    let noted = longest.clone();
-    let reader = tokio::task::spawn_local(async move {
-        loop {
-            let began = Instant::now();
-            // A read that meets the change of leader is asked again by clients.
-            while let Err(status) = client.revision().await {
-                assert_eq!(status.code(), Code::Unavailable, "{status}");
-            }
-            noted.set(noted.get().max(began.elapsed()));
-            tokio::time::sleep(Duration::from_millis(5)).await;
+/// Reads from a member again and again. Only a change of leader may fail a read.
+async fn read_on(client: Client) {
+    loop {
+        if let Err(status) = client.revision().await {
+            assert_eq!(status.code(), Code::Unavailable, "{status}");
         }
-    });
-    (longest, reader)
+        tokio::time::sleep(Duration::from_millis(5)).await;
+    }
 }
 
+/// The simulator has the bounds, and leases of the shortest TTL, in
+/// `outages::a_leader_whose_disk_hangs_is_replaced_and_no_call_waits_for_that`. It has a disk that
+/// is only slow in `disks::a_leader_leaves_a_slow_disk_only_if_it_has_to_wait_for_it`.
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
     needs::require!(Slow);
-    measured(Options::stock(), async |cluster, recorder| {
-        let old = cluster.leader().await;
-        let rest = others(old);
-        let (term, old_id) = {
-            let status = cluster.client(old).status().await.expect("a status");
-            (status.raft_term, status.leader)
-        };
-        // A disk that is only slow costs no member its leadership.
-        cluster.fail(old, "walBeforeSync", "sleep(200)").await;
-        recorder.progress(100).await;
-        cluster.fail_no_more(old, "walBeforeSync").await;
-        let status = cluster.client(old).status().await.expect("a status");
-        assert_eq!((status.leader, status.raft_term), (old_id, term));
-
-        let leases = [
-            Kept::new(cluster.client(rest[0]), 1001).await,
-            Kept::new(cluster.client(old), 1002).await,
-        ];
-        let (longest, reader) = read_on(cluster.client(rest[1]));
-        let pauses = Pauses::watch();
+    let options = with_patient_peers(Options { is_direct: true, ..Options::stock() });
+    under_load(options, async |cluster, recorder| {
+        let (old, other) = (0, cluster.client(1));
+        let leases =
+            [Kept::new(other.clone(), 1001).await, Kept::new(cluster.client(old), 1002).await];
+        let reader = tokio::task::spawn_local(read_on(cluster.client(2)));
+        cluster.let_lead(old).await;
+        let before = cluster.client(old).status().await.expect("a status");
+        let from = cluster.members[old].log_text().len();
         cluster.fail(old, "walBeforeSync", "pause").await;
-        let hung = Instant::now();
-        let other = cluster.client(rest[0]);
-        wait_for("another leader", || async {
+        cluster.wait_logged(old, from, r#""cause":"stalled_disk""#).await;
+        wait_for("another leader in a later term", || async {
             let status = other.status().await.map_err(|error| error.to_string())?;
-            let found = status.leader != old_id && status.leader != 0;
-            if found { Ok(()) } else { Err("it still leads".to_string()) }
+            let found = ![0, before.leader].contains(&status.leader);
+            let found = found && status.raft_term > before.raft_term;
+            if found { Ok(()) } else { Err(format!("{status:?}")) }
         })
         .await;
-        let replaced = hung.elapsed().saturating_sub(pauses.total());
-        println!("another leader {replaced:?} after the disk hung");
-        assert!(replaced <= outage_max(&cluster.options), "no other leader for {replaced:?}");
         recorder.progress(60).await;
 
         // The old leader refuses a client that moves on, except for reads of possibly old data.
@@ -127,20 +108,20 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
         cluster.fail_no_more(old, "walBeforeSync").await;
         cluster.wait_serving(old).await;
         recorder.progress(60).await;
-        // The next tick of raft sets the gauge, and then logs this.
-        cluster.wait_logged(old, 0, "answers again").await;
-        assert_eq!(metric(cluster, old, "quorate_disk_stalled").await, 0.0);
-        assert_eq!(metric(cluster, old, "quorate_disk_stalls_total").await, 1.0);
+        cluster.wait_logged(old, from, "answers again").await;
+        wait_metric(cluster, old, "quorate_disk_stalled", 0.0).await;
+        // A stall of the machine can look like one of the disk, so there may be more than one.
+        wait_for("each stall to be logged and counted once", async || {
+            let counted = metric(cluster, old, "quorate_disk_stalls_total").await;
+            let logged = cluster.members[old].log_text().matches("answers again").count() as f64;
+            if counted == logged { Ok(()) } else { Err(format!("{counted} for {logged}")) }
+        })
+        .await;
         assert!(cluster.members[old].log_text().contains("does not answer"));
+        assert!(!reader.is_finished(), "a read has failed");
         reader.abort();
-        println!("the longest read over another member took {:?}", longest.get());
-        let paused = pauses.total();
-        assert!(longest.get() <= outage_max(&cluster.options) + paused, "{:?}", longest.get());
-        // Nobody can renew so short a lease while the machine pauses.
-        if paused < Duration::from_secs(1) {
-            for lease in leases {
-                lease.check(&other).await;
-            }
+        for lease in leases {
+            lease.check(&other).await;
         }
     });
 }

@@ -8,6 +8,7 @@ use quorate_proto::etcdserverpb::DefragmentRequest;
 use seeded::{Random, env_number};
 
 use super::v2::Queue;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -97,7 +98,7 @@ async fn outgrow_the_log(cluster: &Cluster, away: Node) {
     // new leader does not.
     let leader = rest[usize::from(rest[0] == last)];
     let id = cluster.id(leader).await;
-    let client = cluster.client_within(last, Duration::from_secs(2));
+    let client = cluster.client_within(last, ATTEMPT);
     wait_for("another leader", || async {
         // Raft gives the transfer up after an election timeout, and then the call waits without
         // effect.
@@ -145,7 +146,7 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
             By::Snapshot => {
                 // If the leadership has moved back meanwhile, the member has got entries, and
                 // serves.
-                let client = cluster.client_within(node, Duration::from_secs(2));
+                let client = cluster.client_within(node, ATTEMPT);
                 if client.revision().await.is_ok() {
                     cluster.kill(node);
                     outgrow_the_log(cluster, node).await;

@@ -1,7 +1,7 @@
 //! Runs the linearizability tests through leasing proxies, which serve reads from their cache.
 
 use std::path::Path;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seeded::env_number;
 
@@ -47,7 +47,7 @@ fn proxies_that_own_keys_show_one_store() {
         let recorder = Recorder::start(&cluster, &[0, 1, 2], load);
         recorder.progress(50).await;
         let mut nemesis = Nemesis::new(seed);
-        nemesis.rage(&mut cluster, Instant::now() + Duration::from_secs(seconds)).await;
+        nemesis.rage(&mut cluster, Duration::from_secs(seconds)).await;
         recorder.progress(50).await;
         println!("{:?}", nemesis.done);
         recorder.verify(&cluster, &[0, 1, 2]).await;

@@ -3,13 +3,14 @@
 //! `LIN_SECONDS` is how long faults are injected (default 15), and `LIN_SEED` chooses them.
 //! `QUORATE_TEST_PROGRAM=etcd` runs the same tests against etcd, which validates the checkers.
 
+use crate::kit::deadlines::BRIEFLY;
 use crate::kit::{check, record, rig};
 
 mod leased;
 mod nemesis;
 mod proxied;
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use check::Violation;
 use record::{Load, Recorder};
@@ -34,7 +35,7 @@ fn under_faults_clients_see_one_store() {
         // The leader stands still for longer than its clients wait, so some calls are never
         // answered.
         nemesis.strike("pause the leader", &mut cluster).await;
-        nemesis.rage(&mut cluster, Instant::now() + Duration::from_secs(seconds)).await;
+        nemesis.rage(&mut cluster, Duration::from_secs(seconds)).await;
         recorder.progress(50).await;
         println!("{:?}", nemesis.done);
         let summary = recorder.verify(&cluster, &[0, 1, 2]).await;
@@ -49,8 +50,8 @@ fn old_reads_of_a_real_cluster_are_found() {
     needs::require!(Slow);
     rig::run(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::brisk()).await;
-        let deadline = Duration::from_millis(300);
-        let load = Load { trust_serializable: true, deadline, ..Load::default() };
+        // The writes through the member that is cut off must not hold up its reads.
+        let load = Load { trust_serializable: true, deadline: BRIEFLY, ..Load::default() };
         let recorder = Recorder::start(&cluster, &[0, 1, 2], load);
         let follower = cluster.follower().await;
         let others: Vec<_> = (0..3).filter(|node| *node != follower).collect();

@@ -46,14 +46,15 @@ impl Nemesis {
     ///
     /// # Panics
     /// If the cluster does not take writes again after one.
-    pub async fn rage(&mut self, cluster: &mut Cluster, until: Instant) {
+    pub async fn rage(&mut self, cluster: &mut Cluster, length: Duration) {
         let possible = match failpoints::there_are(cluster.program) {
             true => FAULTS.len(),
             false => FAULTS.len() - OF_DISKS,
         };
         // Each kind is drawn once before any is drawn again, so that a short run has seen many.
         let mut left: Vec<usize> = Vec::new();
-        while Instant::now() < until {
+        let began = Instant::now();
+        while began.elapsed() < length {
             if left.is_empty() {
                 left = (0..possible).collect();
             }

@@ -1,7 +1,7 @@
 //! Runs the linearizability tests through a gRPC proxy. Watches through the proxy must give the
 //! same guarantees as watches on a member.
 
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seeded::env_number;
 
@@ -42,7 +42,7 @@ fn judge(program: Program, options: Options, seconds: u64) {
         let recorder = Recorder::start(&cluster, &[0, 1, 2], load);
         recorder.progress(50).await;
         let mut nemesis = Nemesis::new(seed);
-        nemesis.rage(&mut cluster, Instant::now() + Duration::from_secs(seconds)).await;
+        nemesis.rage(&mut cluster, Duration::from_secs(seconds)).await;
         recorder.progress(50).await;
         println!("{:?}", nemesis.done);
         recorder.verify(&cluster, &[0, 1, 2]).await;

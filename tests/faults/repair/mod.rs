@@ -32,6 +32,7 @@ use std::time::{Duration, Instant};
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;
 
+use crate::kit::deadlines::{ATTEMPT, ctl_timeouts};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Member, Options};
 use crate::kit::rig::net::Node;
@@ -148,7 +149,7 @@ fn repairs(member: &Member) -> usize {
 /// Reads from the member until it has logged `count` repairs in all. No answer may be wrong, its
 /// process may not end, and afterwards [`all_agree`].
 async fn is_repaired(cluster: &mut Cluster, node: Node, count: usize) {
-    let (client, began) = (cluster.client_within(node, Duration::from_secs(1)), Instant::now());
+    let (client, began) = (cluster.client_within(node, ATTEMPT), Instant::now());
     while repairs(&cluster.members[node]) < count {
         assert!(!cluster.has_ended(node), "member {node} has ended");
         assert!(began.elapsed() < TIMEOUT, "member {node} is not repaired");
@@ -182,7 +183,8 @@ fn utl(member: &Member, args: &[&str]) -> (Option<i32>, String) {
 /// Runs `quorate ctl` against a member. Returns its output, or its error.
 fn ctl(member: &Member, args: &[&str]) -> Result<String, String> {
     let endpoint = format!("--endpoints=127.0.0.1:{}", member.client_port);
-    let output = Command::new(binary()).args(["ctl", &endpoint]).args(args).output().unwrap();
+    let mut command = Command::new(binary());
+    let output = command.args(["ctl", &endpoint]).args(ctl_timeouts()).args(args).output().unwrap();
     let text = |bytes| String::from_utf8_lossy(bytes).into_owned();
     if output.status.success() { Ok(text(&output.stdout)) } else { Err(text(&output.stderr)) }
 }

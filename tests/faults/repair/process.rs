@@ -9,6 +9,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use tonic::Code;
 
 use super::*;
+use crate::kit::deadlines::{TIMEOUT, expiring};
 use crate::kit::page::fetch;
 use crate::kit::rig::run;
 use crate::kit::scenario::page;
@@ -55,7 +56,9 @@ async fn leader_restarts_in_place(fault: fn(&Member)) -> String {
 
     let (probing, ended) = mpsc::channel::<()>();
     let prober = std::thread::spawn(move || {
-        while ended.recv_timeout(Duration::from_millis(10)) == Err(RecvTimeoutError::Timeout) {
+        while ended.recv_timeout(expiring(Duration::from_millis(10)))
+            == Err(RecvTimeoutError::Timeout)
+        {
             fetch(address, "/livez").expect("the member is always alive");
         }
     });

@@ -14,6 +14,7 @@ use tonic::Code;
 
 use super::faults::{self, LEASE, TTL};
 use super::{B, DAMAGED, KEYS, REPAIRED, all_agree, ctl, read_keys};
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::rig::cluster::{Cluster, Initial, Member};
 use crate::kit::rig::{self, TIMEOUT, wait_for};
 use crate::kit::scenario::with_own_cluster;
@@ -96,13 +97,12 @@ impl Subject {
     }
 
     pub fn defragment(&self) -> Result<String, String> {
-        ctl(self.victim(), &["defrag", "--command-timeout=30s"])
+        ctl(self.victim(), &["defrag"])
     }
 
     /// Reads from B until `is_done`. No answer may be wrong. Returns false if the process ends.
     pub async fn read_until(&mut self, is_done: impl Fn(&Self) -> bool) -> bool {
-        let (client, began) =
-            (self.cluster.client_within(B, Duration::from_millis(500)), Instant::now());
+        let (client, began) = (self.cluster.client_within(B, ATTEMPT), Instant::now());
         while !is_done(self) {
             if self.cluster.has_ended(B) {
                 return false;

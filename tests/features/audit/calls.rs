@@ -14,6 +14,7 @@ use serde_json::json;
 use tonic::metadata::MetadataMap;
 
 use super::{Log, api};
+use crate::kit::deadlines::expiring;
 use crate::kit::login::{Session, User, login, secure};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -289,7 +290,7 @@ fn a_write_that_is_applied_after_its_caller_has_left_has_a_line() {
                 let before = revision(api.range(get(&key)).await.unwrap().header);
                 let (mut kv, mut put) = (api.kv.clone(), tonic::Request::new(put_of(&key)));
                 if !hangs_up {
-                    put.set_timeout(Duration::from_millis(500));
+                    put.set_timeout(expiring(Duration::from_millis(500)));
                 }
                 let call = tokio::spawn(async move { kv.put(put).await });
                 while !(call.is_finished() || hangs_up && is_pending()) {

@@ -10,6 +10,7 @@ use tonic::transport::Endpoint;
 
 use super::Log;
 use crate::features::tls::etcdctl::etcdctl;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::login::{CHEAP, password, secure};
 use crate::kit::rig::cluster::Cluster;
@@ -18,7 +19,6 @@ use crate::kit::rig::run;
 use crate::kit::server::{Api, op};
 
 const KEYS: usize = 10_000;
-const PATIENT: [&str; 2] = ["--command-timeout=60s", "--dial-timeout=60s"];
 
 #[test]
 fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
@@ -45,7 +45,7 @@ fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
         let as_user = |user: &str| {
             [shows(&deck.ca, &laptop), vec![format!("--user={user}:{}", password(user))]].concat()
         };
-        let delete = [&PATIENT[..], &["del", "--prefix", "/app/"]].concat();
+        let delete = ["del", "--prefix", "/app/"];
         assert_eq!(etcdctl(&url, &as_user("bob"), &delete).code, 1);
         let deleted = etcdctl(&url, &as_user("alice"), &delete);
         assert_eq!(deleted.out, format!("{KEYS}\n"), "{deleted:?}");
@@ -66,14 +66,17 @@ fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
         let before = format!("--rev={}", line["revision"].as_i64().unwrap() - 1);
         let revert = |user: &str| {
             let mut ctl = Command::new(env!("CARGO_BIN_EXE_quorate"));
-            ctl.env_clear().args(["ctl", "--endpoints", &url]).args(PATIENT).args(as_user(user));
+            ctl.env_clear()
+                .args(["ctl", "--endpoints", &url])
+                .args(ctl_timeouts())
+                .args(as_user(user));
             ctl.args(["revert", "/app/", "--prefix", &before, "--yes"]).output().unwrap()
         };
         assert_eq!(revert("bob").status.code(), Some(1));
         log.expect(json!({"op": "Inspect.Scope", "result": "denied", "user": "bob"}));
         let reverted = revert("alice");
         assert!(reverted.status.success(), "{}", String::from_utf8_lossy(&reverted.stderr));
-        let get = [&PATIENT[..], &["get", "--prefix", "/app/"]].concat();
+        let get = ["get", "--prefix", "/app/"];
         assert_eq!(etcdctl(&url, &as_user("alice"), &get).out.matches("precious").count(), KEYS);
         log.expect(json!({"op": "KV.Txn", "result": "ok", "user": "alice"}));
     });

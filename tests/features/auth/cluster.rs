@@ -12,6 +12,7 @@ use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{failed, invalid};
 use crate::kit::ctl;
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::login::{CHEAP, Session, User, login, password, secure};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -26,7 +27,7 @@ const USER: User = ("user", &[(Type::Readwrite, "k", ""), (Type::Readwrite, "k0"
 
 fn api(cluster: &Cluster, node: Node) -> Api {
     let url = format!("http://127.0.0.1:{}", cluster.members[node].client_port);
-    let endpoint = Endpoint::from_shared(url).unwrap().timeout(Duration::from_secs(10));
+    let endpoint = Endpoint::from_shared(url).unwrap().timeout(TIMEOUT);
     Api::new(endpoint.connect_lazy())
 }
 

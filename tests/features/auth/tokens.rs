@@ -11,6 +11,7 @@ use tonic::metadata::MetadataValue;
 
 use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
+use crate::kit::deadlines::BRIEFLY;
 use crate::kit::login::{Session, User, login, password, secured, secured_with};
 use crate::kit::server::{GrpcError, Kind, and_etcd, error, get, said, subjects};
 
@@ -166,7 +167,7 @@ async fn tokens_that_are_none() {
         // The member waits for the raft log entry of a token whose index is far ahead. The token is
         // never valid.
         let mut request = bad("abcdefghijklmnop.999999999").ask(get("k"));
-        request.set_timeout(Duration::from_millis(300));
+        request.set_timeout(BRIEFLY);
         let told = member.api().kv.range(request).await;
         assert!(told.is_err(), "{kind:?}: {told:?}");
         assert_eq!(root.put("k", "v").await, Ok(()), "{kind:?}");

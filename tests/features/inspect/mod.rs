@@ -17,6 +17,7 @@ use quorate_client::{Client, Dialer, Security, methods};
 use quorate_proto::{KeyValue, etcdserverpb as pb};
 use serde_json::Value;
 
+use crate::kit::deadlines::{TIMEOUT, ctl_timeouts};
 use crate::kit::deck::{Deck, shows};
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -45,10 +46,14 @@ struct User {
 
 impl User {
     fn new(endpoint: String, security: Security, mut flags: Vec<String>) -> User {
-        let dialer = Dialer::new(quorate_client::Options { security, ..Default::default() });
+        let dialer = Dialer::new(quorate_client::Options {
+            security,
+            dial_timeout: TIMEOUT,
+            ..Default::default()
+        });
         let client = Client::new(dialer.unwrap(), vec![endpoint.parse().unwrap()]);
-        flags.extend([format!("--endpoints={endpoint}"), "--dial-timeout=60s".into()]);
-        flags.push("--command-timeout=60s".into());
+        flags.push(format!("--endpoints={endpoint}"));
+        flags.extend(ctl_timeouts());
         User { flags, client }
     }
 

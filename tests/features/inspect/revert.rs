@@ -8,6 +8,7 @@ use serde_json::Value;
 
 use super::{User, both, numbered, start};
 use crate::kit::Process;
+use crate::kit::deadlines::ATTEMPT;
 use crate::kit::deck::Deck;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
@@ -201,7 +202,7 @@ fn a_revert_that_ends_early_tells_exactly_what_is_written() {
         // The plan outlives its revision.
         let plan = inspector.plan(&request, None).await.unwrap();
         user.ok(&format!("compaction {} --physical", outcome.revision));
-        let call_timeout = Some(std::time::Duration::from_secs(3));
+        let call_timeout = Some(ATTEMPT);
         let dialer = quorate_client::Dialer::new(quorate_client::Options {
             call_timeout,
             ..Default::default()
@@ -234,19 +235,16 @@ fn a_backup_brings_compacted_keys_back_also_into_another_cluster() {
         let cluster = start(Program::Quorate, options).await;
         let (user, pairs) = (User::of(&cluster), numbered("/app/", 300, 10));
         let from = format!("--from {url} --temp-dir {}", scratch.path().display());
-        let is_shipped = async |revision: i64| {
-            let line = format!("diff k {from} --rev {revision}");
-            for _ in 0..600 {
-                if user.command(&line).output().unwrap().status.success() {
-                    return true;
-                }
-                tokio::time::sleep(std::time::Duration::from_millis(100)).await;
-            }
-            false
-        };
         user.put(b"/other", b"").await;
         let before = user.put_all(&pairs, 128).await;
-        assert!(is_shipped(before).await);
+        let diff = format!("diff k {from} --rev {before}");
+        crate::kit::rig::wait_for("the revision to be shipped", async || {
+            // Each look is a process.
+            tokio::time::sleep(std::time::Duration::from_millis(100)).await;
+            let output = user.command(&diff).output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        })
+        .await;
         user.ok("del / --prefix");
         user.ok(&format!("compaction {}", before + 1));
         user.fails(&format!("revert /app/ --prefix --rev {before}"), 1, "only a backup");

@@ -2,8 +2,6 @@
 //!
 //! `cargo test --test server limits::measured -- --ignored --nocapture`
 
-use std::time::Duration;
-
 use futures_util::future::join_all;
 
 use super::{Rules, assert_refused};
@@ -22,7 +20,7 @@ fn the_overshoot_of_a_byte_limit_under_a_flood_through_three_members() {
             let options = Options { is_direct: true, ..Options::default() }.with(&[&rules.flag()]);
             let cluster = Cluster::start(Program::Quorate, 3, options).await;
             let flood = async |writer: usize| {
-                let client = cluster.client_within(writer % 3, Duration::from_secs(120));
+                let client = cluster.client(writer % 3);
                 let mut stored = 0;
                 loop {
                     let key = format!("/f/{writer}/{stored}");

@@ -1,12 +1,13 @@
 //! Tests rate limits and `max-watches`, and what `top` shows about a client.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
 use super::{Ctl, Rules, assert_refused, watch_of};
+use crate::kit::deadlines::expiring;
 use crate::kit::login::{Session, User, secured_with};
 use crate::kit::rig::wait_for;
 use crate::kit::server::{Kind, get, put_of, said};
@@ -47,6 +48,7 @@ async fn each_user_has_its_own_rate_and_a_stranger_uses_up_no_prefix() {
     ann.get("/u/k").await.unwrap();
 }
 
+/// The simulator has the exact times, in the tests of rates of its module `limits`.
 #[tokio::test]
 async fn a_call_waits_for_its_turn_unless_its_deadline_is_too_near() {
     let rules = Rules::new(
@@ -54,18 +56,28 @@ async fn a_call_waits_for_its_turn_unless_its_deadline_is_too_near() {
     );
     let member = rules.member(&[]).await;
     let anyone = Session::nobody(member.api());
-    let puts = (0..40).map(|_| anyone.put("k", ""));
-    assert!(futures_util::future::join_all(puts).await.iter().all(Result::is_ok));
-    assert_ne!(Ctl::at(member.client_port).rule("slow").await["delayed"], 0);
+    // A stall can spread the puts so far that none has to wait.
+    wait_for("a put that is delayed", async || {
+        let puts = (0..40).map(|_| anyone.put("k", ""));
+        assert!(futures_util::future::join_all(puts).await.iter().all(Result::is_ok));
+        let rule = Ctl::at(member.client_port).rule("slow").await;
+        if rule["delayed"].as_u64().unwrap() > 0 { Ok(()) } else { Err(rule.to_string()) }
+    })
+    .await;
 
-    // The second put would get its turn within the 5 s that a call may wait.
-    let put = async |deadline| {
-        let mut request = anyone.ask(put_of("/r"));
-        request.set_timeout(Duration::from_secs(deadline));
-        member.api().kv.put(request).await.map_err(said)
-    };
-    let (first, second) = tokio::join!(put(2), put(2));
-    assert_refused(first.and(second), "rare");
+    // The second put would get its turn within the 5 s that a call may wait. Its answer shows
+    // nothing if a stall has used up its deadline, and then a new member has new turns.
+    let second = wait_for("two puts without a stall", async || {
+        let member = rules.member(&[]).await;
+        let (mut kv, deadline) = (member.api().kv, expiring(Duration::from_secs(2)));
+        let began = Instant::now();
+        kv.put(put_of("/r")).await.unwrap();
+        let mut request = tonic::Request::new(put_of("/r"));
+        request.set_timeout(deadline);
+        let second = kv.put(request).await.map_err(said);
+        if began.elapsed() < deadline { Ok(second) } else { Err(format!("{second:?}")) }
+    });
+    assert_refused(second.await, "rare");
 }
 
 #[tokio::test]

@@ -1,22 +1,50 @@
 //! Tests the storage limits `max-bytes` and `max-keys`.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::quoratepb::ListLimitsRequest;
+use quorate_proto::quoratepb::limits_client::LimitsClient;
 use quorate_proto::v3lockpb::LockRequest;
 use quorate_proto::v3lockpb::lock_client::LockClient;
 use seeded::Random;
+use tonic::transport::{Channel, Endpoint};
 
 use super::{Ctl, Rules, assert_refused};
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::login::Session;
 use crate::kit::peers;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
-use crate::kit::scenario::{fill, metric, with_own_cluster};
-use crate::kit::server::{kv, op, put_of, said, span};
+use crate::kit::scenario::{fill, metric, put_expiring, with_own_cluster};
+use crate::kit::server::{Member, kv, op, said, span};
 
+/// Returns what the member has counted for each name under its first rule.
+async fn counted(channel: Channel) -> Result<BTreeMap<Vec<u8>, f64>, String> {
+    let listed = LimitsClient::new(channel).list_limits(ListLimitsRequest {}).await;
+    let used = listed.map_err(|it| it.to_string())?.into_inner().rules.remove(0).uses.remove(0);
+    if used.counting {
+        return Err("it is still counting".to_owned());
+    }
+    Ok(used.names.iter().map(|it| (it.name.to_vec(), it.used)).collect())
+}
+
+/// Waits until the count of `name` is `wanted`. A write waits only 250 ms for a current count, and
+/// is then judged by an old one.
+async fn wait_counted(member: &Member, name: &str, wanted: usize) {
+    wait_for("a current count", async || {
+        let counts = counted(member.channel()).await?;
+        let count = counts.get(name.as_bytes()).copied().unwrap_or_default();
+        if count == wanted as f64 { Ok(()) } else { Err(format!("{counts:?}")) }
+    })
+    .await;
+}
+
+/// The simulator checks that a write waits for the count by itself, in
+/// `limits::a_delete_makes_room_at_once` and `limits::a_write_near_a_limit_waits_for_a_late_count`.
 #[tokio::test]
 async fn a_full_directory_refuses_creations_and_nothing_else() {
     let rules = Rules::new(
@@ -28,6 +56,7 @@ async fn a_full_directory_refuses_creations_and_nothing_else() {
     let value = |bytes: usize| "v".repeat(bytes - "/r/a/0".len());
     for n in 0..10 {
         anyone.put(&format!("/r/a/{n}"), &value(1000)).await.unwrap();
+        wait_counted(&member, "/r/a/", (n + 1) * 1000).await;
     }
     let status = async || member.api().maintenance.status(pb::StatusRequest {}).await.unwrap();
     let before = status().await.into_inner().raft_index;
@@ -42,13 +71,17 @@ async fn a_full_directory_refuses_creations_and_nothing_else() {
     anyone.put("/r/b/0", &value(10_000)).await.unwrap();
     anyone.put("/r/big/0", &value(20_000)).await.unwrap();
     anyone.put("/r/a/0", &value(3500)).await.unwrap();
+    wait_counted(&member, "/r/a/", 12_500).await;
     assert_refused(anyone.put("/r/a/0", &value(3501)).await, "all");
     anyone.put("/r/a/1", &value(1000)).await.unwrap();
     api.delete("/r/a/0").await;
+    wait_counted(&member, "/r/a/", 9000).await;
     anyone.put("/r/a/x", &value(1000)).await.unwrap();
     assert!(status().await.into_inner().errors.is_empty(), "no alarm");
 }
 
+/// How many creations succeed depends on how soon they are counted. So the simulator has the upper
+/// bound, in `limits::concurrent_writes_fill_a_limit_exactly`.
 #[tokio::test]
 async fn concurrent_creations_count_while_they_are_in_flight() {
     let rules = Rules::new("- {name: few, prefix: /a/, max-keys: 20}");
@@ -57,16 +90,23 @@ async fn concurrent_creations_count_while_they_are_in_flight() {
     let keys = Vec::from_iter((0..200).map(|n| format!("/a/{n}")));
     let results = join_all(keys.iter().map(|key| anyone.put(key, ""))).await;
     let created = results.iter().filter(|result| result.is_ok()).count();
-    assert!((10..=40).contains(&created), "{created}");
+    assert!(created >= 10, "{created}");
+    results.into_iter().filter(Result::is_err).for_each(|result| assert_refused(result, "few"));
+    // No reservation is left over: the limit is reached exactly, unless it is exceeded already.
+    for count in created..20 {
+        wait_counted(&member, "/a/", count).await;
+        anyone.put(&format!("/a/more/{count}"), "").await.unwrap();
+    }
+    wait_counted(&member, "/a/", created.max(20)).await;
+    assert_refused(anyone.put("/a/last", "").await, "few");
 }
 
 /// Waits until each member reports the sums that a range over its own data gives.
 async fn assert_counted(cluster: &Cluster, step: &str) {
     for node in 0..3 {
         let client = cluster.client(node);
-        let channel = tonic::transport::Endpoint::from_shared(cluster.client_url(node)).unwrap();
-        let limits =
-            quorate_proto::quoratepb::limits_client::LimitsClient::new(channel.connect_lazy());
+        let channel = Endpoint::from_shared(cluster.client_url(node)).unwrap();
+        let channel = channel.connect_lazy();
         wait_for(&format!("equal sums on member {node} after {step}"), || async {
             let mut scanned = BTreeMap::<Vec<u8>, f64>::new();
             let found = client.range(span("/r/", "/r0")).await.map_err(|it| it.to_string())?;
@@ -74,13 +114,8 @@ async fn assert_counted(cluster: &Cluster, step: &str) {
                 *scanned.entry(pair.key[..5].to_vec()).or_default() +=
                     (pair.key.len() + pair.value.len()) as f64;
             }
-            let listed =
-                limits.clone().list_limits(quorate_proto::quoratepb::ListLimitsRequest {}).await;
-            let used =
-                listed.map_err(|it| it.to_string())?.into_inner().rules.remove(0).uses.remove(0);
-            let counted =
-                BTreeMap::from_iter(used.names.iter().map(|it| (it.name.to_vec(), it.used)));
-            let is_equal = !used.counting && !scanned.is_empty() && counted == scanned;
+            let counted = counted(channel.clone()).await?;
+            let is_equal = !scanned.is_empty() && counted == scanned;
             if is_equal { Ok(()) } else { Err(format!("{counted:?} for {scanned:?}")) }
         })
         .await;
@@ -96,12 +131,9 @@ fn the_counted_bytes_equal_a_scan_after_expiry_compaction_snapshot_and_restart()
         let mut cluster =
             Cluster::start(Program::Quorate, 3, Options::default().with(&flags)).await;
         let (leader, away) = (cluster.leader().await, cluster.follower().await);
-        let (mut client, mut random) =
+        let (client, mut random) =
             (cluster.client(leader), Random::new(seeded::seed("LIMITS_SEED")));
-        let lease =
-            client.lease.lease_grant(pb::LeaseGrantRequest { ttl: 1, id: 0 }).await.unwrap();
-        let leased = pb::PutRequest { lease: lease.into_inner().id, ..put_of("/r/z/leased") };
-        client.put_request(leased).await.unwrap();
+        put_expiring(&client, "/r/z/leased", 1).await;
         let mut write = async || {
             for _ in 0..150 {
                 let key = format!("/r/{}/{}", random.pick(&["a", "b", "c"]), random.below(30));
@@ -159,7 +191,10 @@ fn members_with_different_rules_and_an_etcd_have_equal_hashes() {
         (0..3).for_each(|node| cluster.run(node));
         cluster.wait_ready().await;
         let (mut refused, mut revision) = ([0; 3], 0);
-        for n in 0..90 {
+        let (began, mut n) = (Instant::now(), 0);
+        // A member refuses only once its count has caught up.
+        while n < 90 || refused[..2].contains(&0) {
+            assert!(began.elapsed() < TIMEOUT, "{refused:?}");
             let key = format!("/{}/{n}", ["a", "b"][n % 2]);
             match cluster.client(n % 3).put(&key, "value").await {
                 Ok(at) => revision = at,
@@ -168,11 +203,11 @@ fn members_with_different_rules_and_an_etcd_have_equal_hashes() {
                     refused[n % 3] += 1;
                 }
             }
+            n += 1;
         }
-        assert!(refused[0] > 0 && refused[1] > 0, "{refused:?}");
         assert_eq!(
             revision,
-            1 + 90 - refused.iter().sum::<i64>(),
+            1 + n as i64 - refused.iter().sum::<i64>(),
             "a refused write has changed nothing"
         );
         cluster.equal_hashes(&[0, 1, 2], revision).await;

@@ -13,6 +13,7 @@ use launcher::Process;
 use pki::Leaf;
 
 use crate::features::migration::endpoints;
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
 use crate::kit::process::BINARY;
 use crate::kit::record::Load;
@@ -91,8 +92,13 @@ impl Ctl {
     }
 }
 
+/// The flag that lets a command wait for a verdict as long as the test does.
+fn long_wait() -> String {
+    format!("--wait={}s", TIMEOUT.as_secs())
+}
+
 /// Waits until members that have just started have all dialled each other.
 async fn wait_proved(cluster: &Cluster) {
-    let args = ["ok-to-stop", "m0", "--strict", "--stable-for=0s", "--wait=50s"];
+    let args = ["ok-to-stop", "m0", "--strict", "--stable-for=0s", &long_wait()];
     Ctl::start(cluster, &args).succeeds().await;
 }

@@ -12,7 +12,7 @@ use crate::kit::record::Recorder;
 use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::scenario::{others, wait_writable, with_own_cluster};
 
 /// Returns the ended command, and the members in the order of their turns.
 async fn roll(
@@ -94,7 +94,7 @@ fn it_stops_at_a_member_that_cannot_be_dialled_while_the_cluster_serves() {
         .await;
         let log = ctl.fails(&format!("--from m{}", turns[0])).await;
         assert!(turns.len() == 1 && log.contains("could connect again\" is unknown"), "{log}");
-        cluster.writable_after(&cluster.running(), Instant::now()).await;
+        wait_writable(&cluster, &others(turns[0])).await;
     });
 }
 
@@ -108,7 +108,8 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         let failing = Ctl::start(&cluster, &["member", "roll", BRIEF, "--", "false"]);
         assert!(!failing.fails("has failed").await.contains("[2/3]"));
 
-        let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sleep", "8"];
+        let until_ctl_ends = "while kill -0 $PPID; do sleep 0.1; done";
+        let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sh", "-c", until_ctl_ends];
         Ctl::start(&cluster, &hung).fails("still runs after 5s").await;
 
         let impatient = [BRIEF, "--wait=5s"];

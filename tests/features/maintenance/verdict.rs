@@ -183,7 +183,8 @@ fn a_member_with_a_slow_disk_serves_but_does_not_count_for_the_quorum() {
         .await;
         Ctl::start(&cluster, &["doctor"]).fails("ms behind the quorum").await;
         Ctl::start(&cluster, &["ok-to-stop", "m1", super::BRIEF]).fails("The WAL disk of m2").await;
-        Ctl::start(&cluster, &["ok-to-stop", "m2", super::BRIEF, "--wait=50s"]).succeeds().await;
+        let args = ["ok-to-stop", "m2", super::BRIEF, &super::long_wait()];
+        Ctl::start(&cluster, &args).succeeds().await;
         recorder.verify(&cluster, &[0, 1, 2]).await;
     });
 }

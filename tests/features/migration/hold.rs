@@ -1,20 +1,21 @@
 //! Tests migrating from etcd to Quorate and back to the same etcd release, with
 //! `--hold-cluster-version`.
+//!
+//! Nothing shows that a leader has checked the versions and raised none. So the simulator checks
+//! that a hold lasts, in `hold::the_cluster_version_rises_only_when_no_member_holds_it` and
+//! `hold::a_lone_member_holds_the_cluster_version_across_a_restart`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
-use std::time::Duration;
 
 use super::doctor::doctor;
 use super::{ROOT, ctl, enable_auth, etcd, must, restore, start, wait_for_version};
 use crate::faults::cluster::takeover::exchange;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::scenario::{page, with_own_cluster};
+use crate::kit::scenario::{page, wait_metric, with_own_cluster};
 
 const HOLD: &str = "--hold-cluster-version";
-/// Longer than a leader waits between two checks of the versions.
-const VERSION_CHECK: Duration = Duration::from_secs(5);
 
 fn assert_guarded(port: u16) {
     let output = ctl(&[port], "txn", "\ndel zz --from-key\nput zzz 1\n\n\n");
@@ -41,7 +42,6 @@ async fn there_and_back(release: &str, members: usize) {
     }
     cluster.let_lead(last).await;
     let before = newest_raft_snapshot(&cluster, 0);
-    tokio::time::sleep(VERSION_CHECK).await;
     if members > 1 {
         // A wiped member is repaired into a directory that etcd reads.
         cluster.kill(0);
@@ -136,7 +136,9 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
         cluster.members[0].args = vec![HOLD.to_owned()];
         cluster.run(0);
         cluster.wait_ready().await;
-        tokio::time::sleep(VERSION_CHECK).await;
+        wait_for_version(&cluster, 0, |version| version == "3.6").await;
+        // The simulator does not restore a holder. This is longer than between two checks.
+        tokio::time::sleep(std::time::Duration::from_secs(5)).await;
         let way_back = &doctor(&ports, "")["wayBack"];
         assert_eq!((&way_back["open"], &way_back["clusterVersion"]), (&true.into(), &"3.6".into()));
         cluster.kill(0);
@@ -161,9 +163,9 @@ fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
         cluster.members[0].env.push(("ETCD_HOLD_CLUSTER_VERSION", "true".into()));
         swap(&mut cluster, 0, &["--experimental-initial-corrupt-check=true"]).await;
-        tokio::time::sleep(VERSION_CHECK).await;
         assert_eq!(doctor(&cluster.client_ports(), "")["wayBack"]["clusterVersion"], "3.5");
         let log = cluster.members[0].log_text();
+        wait_metric(&cluster, 0, "quorate_cluster_version_held", 1.0).await;
         assert!(log.contains("is misspelled") && log.contains("until the move from etcd"), "{log}");
     });
 }

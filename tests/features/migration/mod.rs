@@ -11,6 +11,7 @@ use std::process::{Command, Output};
 
 use serde_json::Value;
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers::release;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -55,12 +56,7 @@ pub fn endpoints(ports: &[u16]) -> String {
 /// Runs `quorate ctl` with the words of `line`.
 pub fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
     let mut command = Command::new(BINARY);
-    command.env_clear().args([
-        "ctl",
-        &endpoints(ports),
-        "--dial-timeout=20s",
-        "--command-timeout=20s",
-    ]);
+    command.env_clear().args(["ctl", &endpoints(ports)]).args(ctl_timeouts());
     command.args(line.split_whitespace());
     launcher::run(command, input)
 }

@@ -49,7 +49,13 @@ fn a_member_with_tls_and_users_serves_the_client() {
             let credentials = user.map(|user| Credentials::new(user, password(user)));
             let call_timeout = Some(TIMEOUT);
             let security = security.clone();
-            let options = Options { security, credentials, call_timeout, ..Options::default() };
+            let options = Options {
+                security,
+                credentials,
+                call_timeout,
+                dial_timeout: TIMEOUT,
+                ..Options::default()
+            };
             let endpoint = format!("https://127.0.0.1:{port}").parse().unwrap();
             Client::new(Dialer::new(options).unwrap(), vec![endpoint])
         };

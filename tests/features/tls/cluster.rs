@@ -1,12 +1,12 @@
 //! Tests peer TLS: members form a cluster, and members without a valid certificate are rejected.
 
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use pki::{Authority, Files, Leaf};
 use quorate_config::Url;
 use quorate_server::peer::client::{self, Dialer};
 
+use crate::kit::deadlines::{ATTEMPT, TIMEOUT};
 use crate::kit::deck::{Deck, flag};
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -114,7 +114,7 @@ fn kept_out(
         let revision = client.put("k", "v").await.unwrap();
         cluster.run(node);
         wait_for("the newcomer to be told what there is", || async {
-            let client = cluster.client_within(node, Duration::from_secs(1));
+            let client = cluster.client_within(node, ATTEMPT);
             match client.local_revision().await {
                 Ok(local) if local >= revision => Ok(()),
                 other => Err(format!("{other:?}")),
@@ -184,7 +184,7 @@ fn a_member_that_speaks_no_tls_is_kept_out() {
     let deck = Deck::new();
     run(async {
         let cluster = Cluster::start(Program::Quorate, 1, deck.options()).await;
-        let clear = Dialer::clear(Duration::from_secs(10));
+        let clear = Dialer::clear(TIMEOUT);
         let port = cluster.members[0].peer_port;
         let url = Url::parse(&format!("http://127.0.0.1:{port}")).unwrap();
         let request = http::Request::get("/version").body(http_body_util::Full::default()).unwrap();

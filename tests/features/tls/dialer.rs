@@ -18,11 +18,9 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpListener;
 use tokio_rustls::TlsAcceptor;
 
+use crate::kit::deadlines::{BRIEFLY, TIMEOUT};
 use crate::kit::deck::Deck;
 use crate::kit::rig::run;
-
-/// Far longer than a handshake takes.
-const TIMEOUT: Duration = Duration::from_secs(20);
 
 fn dialer_of(config: &Config, patience: Duration) -> Dialer {
     let metrics: &'static Metrics = Box::leak(Box::new(Metrics::new()));
@@ -205,7 +203,7 @@ fn a_handshake_that_does_not_end_counts_into_the_time_to_connect() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("https://{}", listener.local_addr().unwrap());
         let url = Url::parse(&url).unwrap();
-        let dialer = dialer_of(&settings(&deck), Duration::from_millis(50));
+        let dialer = dialer_of(&settings(&deck), BRIEFLY);
         // The system completes the connection, but no program ever answers on it.
         let error = dialer.connect(&url).await.err().unwrap();
         assert_eq!(error.kind(), io::ErrorKind::TimedOut);

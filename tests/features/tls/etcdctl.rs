@@ -6,6 +6,7 @@ use std::sync::Arc;
 use pki::{Authority, Issued, Leaf};
 
 use crate::kit::ctl;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, client_config, flag, shows};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -26,7 +27,7 @@ pub fn command(endpoint: &str, credentials: &[String], words: &[&str]) -> Comman
     let mut command = Command::new(crate::kit::tools::etcdctl());
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
     command.env("ETCDCTL_API", "3");
-    command.args(["--endpoints", endpoint, "--command-timeout=2s", "--dial-timeout=2s"]);
+    command.args(["--endpoints", endpoint]).args(ctl_timeouts());
     command.args(credentials).args(words).stdin(Stdio::null());
     command
 }
@@ -71,7 +72,9 @@ fn compare(args: &[String], connector: &Connector, cases: &[Case]) -> [String; 2
         let judge = |case: &Case| {
             let Case { what, credentials, served } = case;
             for words in [&["put", "k", "v"][..], &["get", "k"]] {
-                let [mine, other] = ctl::both(&urls, |url| etcdctl(url, credentials, words));
+                let short = ["--command-timeout=2s", "--dial-timeout=2s"];
+                let words = [if *served { &[] } else { &short[..] }, words].concat();
+                let [mine, other] = ctl::both(&urls, |url| etcdctl(url, credentials, &words));
                 // The errors of `quorate ctl` name the endpoint.
                 if other_program == Program::Etcd {
                     assert_eq!(mine, other, "{what}");

@@ -13,6 +13,7 @@ use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::task::JoinHandle;
 
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::{Deck, client_config};
 use crate::kit::manual::command;
 use crate::kit::rig::client::Client;
@@ -26,7 +27,6 @@ const MEMBERS: [Node; 3] = [0, 1, 2];
 /// Requests that each client has answered between two steps.
 const STEP: u64 = 15;
 /// A put that takes longer has failed.
-const DEADLINE: Duration = Duration::from_secs(10);
 
 /// The current CAs and certificate of the clients, which each new connection uses.
 #[derive(Clone)]
@@ -86,7 +86,7 @@ impl Load {
         self.clients.borrow_mut().push(mailbox.clone());
         let (load, port) = (self.clone(), cluster.members[node].client_port);
         tokio::task::spawn_local(async move {
-            let connect = || Client::new(port, DEADLINE, Some(mailbox.connector.clone()));
+            let connect = || Client::new(port, TIMEOUT, Some(mailbox.connector.clone()));
             let mut client = connect();
             while !load.stop.get() {
                 mailbox.rests.set(load.resting.get() == Some(mailbox.node));

@@ -423,8 +423,7 @@ mod tests {
         net.cut(&[0], &[1]);
         pass(&mut member, &mut dialler, b"still").await.unwrap();
         let there = pass(&mut dialler, &mut member, b"lost");
-        let there = tokio::time::timeout(Duration::from_millis(300), there).await;
-        assert!(there.is_err(), "{there:?}");
+        assert!(crate::kit::deadlines::stays_pending(there).await);
         // The withheld bytes are lost, and the connection with them.
         net.heal();
         let mut rest = Vec::new();
