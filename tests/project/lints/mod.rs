@@ -2,6 +2,7 @@
 
 mod citations;
 mod comments;
+mod deadlines;
 mod install;
 mod kubeadm;
 mod layers;
