@@ -3,12 +3,15 @@
 
 use futures_util::future::join_all;
 use serde_json::json;
+use tonic::transport::Endpoint;
 
 use super::example;
+use super::storage::counted;
 use crate::kit::apiserver::{ApiServer, version};
 use crate::kit::deck::Deck;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
+use crate::kit::rig::wait_for;
 use crate::kit::scenario::with_own_cluster;
 
 const REPORTS: &str = "/apis/example.com/v1/reports";
@@ -47,6 +50,21 @@ async fn create_report(api: &ApiServer, number: usize) -> Result<String, String>
     }
 }
 
+/// Waits until all members have counted about `reports`. A write waits only 250 ms for that.
+async fn wait_counted(cluster: &Cluster, deck: &Deck, reports: usize) {
+    for port in cluster.client_ports() {
+        let endpoint = Endpoint::from_shared(format!("http://127.0.0.1:{port}")).unwrap();
+        let channel = endpoint.connect_with_connector_lazy(deck.connector());
+        wait_for("a current count", async || {
+            let counts = counted(channel.clone()).await?;
+            let bytes = counts.get(&b"/registry/example.com/"[..]).copied().unwrap_or_default();
+            let is_current = bytes as usize / REPORT_BYTES == reports;
+            if is_current { Ok(()) } else { Err(format!("{bytes} bytes for {reports} reports")) }
+        })
+        .await;
+    }
+}
+
 #[test]
 fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
     needs::require!(KubeApiserver);
@@ -68,6 +86,7 @@ fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
         let mut results = Vec::new();
         for batch in 0..25 {
             results.extend(join_all((0..4).map(|n| create_report(&api, 4 * batch + n))).await);
+            wait_counted(&cluster, &deck, results.iter().flatten().count()).await;
         }
         let (created, refused): (Vec<_>, Vec<_>) = results.into_iter().partition(Result::is_ok);
         assert!(
@@ -96,6 +115,7 @@ fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
             marked["metadata"]["finalizers"] = json!([]);
             api.ok("PUT", &path, Some(&marked)).await;
         }
+        wait_counted(&cluster, &deck, 0).await;
         create_report(&api, 1000).await.unwrap();
         assert_eq!(cluster.client(0).alarms().await.unwrap(), []);
     });

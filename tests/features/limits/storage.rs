@@ -23,7 +23,7 @@ use crate::kit::scenario::{fill, metric, put_expiring, with_own_cluster};
 use crate::kit::server::{Member, kv, op, said, span};
 
 /// Returns what the member has counted for each name under its first rule.
-async fn counted(channel: Channel) -> Result<BTreeMap<Vec<u8>, f64>, String> {
+pub async fn counted(channel: Channel) -> Result<BTreeMap<Vec<u8>, f64>, String> {
     let listed = LimitsClient::new(channel).list_limits(ListLimitsRequest {}).await;
     let used = listed.map_err(|it| it.to_string())?.into_inner().rules.remove(0).uses.remove(0);
     if used.counting {

@@ -5,6 +5,7 @@ use std::process::Command;
 
 use pki::Leaf;
 
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -15,7 +16,8 @@ use crate::kit::rig::{run, wait_for};
 /// Exit code, protocol and status, and the page.
 fn curl(deck: &Deck, port: u16, path: &str, args: &[&str]) -> (i32, String, String) {
     let output = Command::new("curl")
-        .args(["--silent", "--show-error", "--max-time", "20"])
+        .args(["--silent", "--show-error"])
+        .args(["--max-time", &TIMEOUT.as_secs().to_string()])
         .args(["--write-out", "\n%{http_version} %{http_code}"])
         .arg("--cacert")
         .arg(&deck.ca)

@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 use super::{api, connector, enable};
 use crate::features::tls::etcdctl::serve;
 use crate::kit::ctl::Running;
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::{Deck, flag};
 use crate::kit::login::{CHEAP, password};
 use crate::kit::rig::program::Program;
@@ -64,7 +65,8 @@ impl Asker<'_> {
 
     fn command(&self, path: &str) -> Command {
         let mut command = Command::new("curl");
-        command.args(["--silent", "--show-error", "--no-buffer", "--max-time", "60", self.http]);
+        command.args(["--silent", "--show-error", "--no-buffer", self.http]);
+        command.args(["--max-time", &TIMEOUT.as_secs().to_string()]);
         command.arg("--cacert").arg(&self.deck.ca);
         if let Some(files) = &self.shown {
             command.arg("--cert").arg(&files.cert).arg("--key").arg(&files.key);

@@ -9,6 +9,7 @@ use serde_json::Value;
 
 use super::{CHEAP, api, call, credentials, enable};
 use crate::features::tls::etcdctl::etcdctl;
+use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
 use crate::kit::ports::free_port;
 use crate::kit::rig::cluster::Cluster;
@@ -18,7 +19,8 @@ use crate::kit::rig::{run, wait_for};
 /// The status of a page, and the page.
 fn fetch(deck: &Deck, shown: &Files, port: u16, path: &str) -> (u16, String) {
     let output = Command::new("curl")
-        .args(["--silent", "--show-error", "--max-time", "20", "--write-out", "\n%{http_code}"])
+        .args(["--silent", "--show-error", "--write-out", "\n%{http_code}"])
+        .args(["--max-time", &TIMEOUT.as_secs().to_string()])
         .arg("--cacert")
         .arg(&deck.ca)
         .arg("--cert")
