@@ -27,7 +27,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_clusters_alone;
+use crate::kit::scenario::with_own_cluster;
 
 /// How many times faster time runs in the rules.
 const FASTER: u64 = 60;
@@ -390,7 +390,7 @@ fn fail_steadily(cluster: &Cluster, node: Node) {
 #[test]
 fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
     needs::require!(Slow, Program("prometheus"), Curl);
-    with_own_clusters_alone(async {
+    with_own_cluster(async {
         let dir = tempfile::tempdir().unwrap();
         let few_files = dir.path().join("few-files");
         write_program(&few_files, "ulimit -n 200");

@@ -16,7 +16,7 @@ use super::client::Client;
 use super::net::{Net, Node};
 use super::program::Program;
 use super::secure::Secure;
-use super::{Pauses, TIMEOUT, wait_for};
+use super::{TIMEOUT, wait_for};
 use crate::kit::Process;
 use crate::kit::ports::free_port;
 
@@ -505,10 +505,8 @@ impl Cluster {
     }
 
     /// The time from `since` until a write through one of `nodes` is acknowledged. A new write is
-    /// tried every 25 ms, because a write to a lost leader may never be answered. Pauses of the
-    /// machine do not count.
+    /// tried every 25 ms, because a write to a lost leader may never be answered.
     pub async fn writable_after(&self, nodes: &[Node], since: Instant) -> Duration {
-        let pauses = Pauses::watch();
         let mut attempts = tokio::task::JoinSet::new();
         let clients: Vec<Client> = nodes.iter().map(|node| self.client(*node)).collect();
         let mut every = tokio::time::interval(Duration::from_millis(25));
@@ -522,7 +520,7 @@ impl Cluster {
                     }
                 }
                 Some(Ok(Ok(_))) = attempts.join_next() => {
-                    return since.elapsed().saturating_sub(pauses.total());
+                    return since.elapsed();
                 }
             }
         }
