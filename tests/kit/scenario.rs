@@ -52,8 +52,6 @@ pub fn with_own_cluster<T>(test: impl Future<Output = T>) -> T {
     rig::run(test)
 }
 
-pub use with_own_cluster as with_own_clusters_alone;
-
 /// Gives members 1 and 2 an election timeout that outlasts any stall. Member 0 keeps that of
 /// `options`, so that the cluster forms as soon as usual, but it cannot depose a leader alone.
 ///

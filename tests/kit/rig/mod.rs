@@ -19,7 +19,6 @@ pub mod secure;
 mod synced;
 
 use std::future::Future;
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 pub use launcher::TIMEOUT;
@@ -42,49 +41,6 @@ where
             Err(reason) => assert!(Instant::now() < deadline, "waited for {what}: {reason}"),
         }
         tokio::time::sleep(POLL).await;
-    }
-}
-
-/// Adds up the time in which the machine lets nobody run. Members cannot act then, so tests take
-/// this time off what they measure.
-pub struct Pauses(Arc<Mutex<Looks>>);
-
-/// What a thread sees that looks at the clock all the time.
-struct Looks {
-    last: Instant,
-    paused: Duration,
-}
-
-impl Looks {
-    /// All pauses up to now.
-    fn look(&mut self) -> Duration {
-        let since = self.last.elapsed();
-        self.last = Instant::now();
-        // Less is an ordinary wait for a CPU.
-        if since > Duration::from_millis(100) {
-            self.paused += since;
-        }
-        self.paused
-    }
-}
-
-impl Pauses {
-    /// Begins now, and ends with this value.
-    pub fn watch() -> Pauses {
-        let looks = Arc::new(Mutex::new(Looks { last: Instant::now(), paused: Duration::ZERO }));
-        let watched = Arc::downgrade(&looks);
-        std::thread::spawn(move || {
-            while let Some(looks) = watched.upgrade() {
-                looks.lock().unwrap().look();
-                drop(looks);
-                std::thread::sleep(Duration::from_millis(10));
-            }
-        });
-        Pauses(looks)
-    }
-
-    pub fn total(&self) -> Duration {
-        self.0.lock().unwrap().look()
     }
 }
 
