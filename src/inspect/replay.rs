@@ -26,6 +26,8 @@ const VALUE_BYTES_MAX: usize = 256;
 /// The interval at which progress requests are repeated, because etcd ignores them while the
 /// watcher is unsynced.
 const PROGRESS_EVERY: Duration = Duration::from_millis(25);
+/// How often a watch is opened again because its first events lack `prev_kv`.
+const REOPENINGS: u32 = 3;
 /// The timeout for a watch that makes no progress.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Old etcd releases send a progress notification before all events have been sent. With such a
@@ -176,6 +178,9 @@ impl Replay<'_> {
         let (mut next, mut fragment) = (*revisions.start(), self.scope.is_quorate());
         let mut stream = open(next, fragment).await?;
         let mut heard = Instant::now();
+        // etcd starts a watcher before it notes that `prev_kv` is wanted. Only events before the
+        // first one with `prev_kv` can lack it for that reason.
+        let mut reopenings = if self.scope.is_quorate() { 0 } else { REOPENINGS };
         while heard.elapsed() < SILENCE_MAX {
             let Ok(reply) = timeout(PROGRESS_EVERY, stream.message()).await else {
                 stream.send_message(&progress).map_err(broken)?;
@@ -208,10 +213,21 @@ impl Replay<'_> {
                 if pair.mod_revision > *revisions.end() {
                     return Ok(());
                 }
+                let lacks_before =
+                    side == Side::Before && event.prev_kv.is_none() && pair.version != 1;
+                if lacks_before && reopenings > 0 {
+                    reopenings -= 1;
+                    next = pair.mod_revision;
+                    stream = open(next, fragment).await?;
+                    break;
+                }
                 next = pair.mod_revision + 1;
                 match (side, &event.prev_kv) {
                     (Side::After, _) => visit(&pair)?,
-                    (Side::Before, Some(before)) => visit(&before.parse()?)?,
+                    (Side::Before, Some(before)) => {
+                        reopenings = 0;
+                        visit(&before.parse()?)?;
+                    }
                     (Side::Before, None) => {}
                 }
             }

@@ -3,6 +3,7 @@
 
 mod commands;
 mod file;
+mod late_prev_kv;
 mod model;
 mod revert;
 mod revision_times;
