@@ -2,6 +2,7 @@
 
 use std::fs::{self, File};
 use std::io::{self, BufRead, BufReader, Read, Write};
+use std::os::unix::process::ExitStatusExt;
 use std::path::{Path, PathBuf};
 use std::process::{
     Child, ChildStderr, ChildStdin, ChildStdout, Command, ExitStatus, Output, Stdio,
@@ -10,13 +11,15 @@ use std::sync::{Arc, Mutex};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-use nix::sys::signal::{Signal, kill};
+use nix::sys::signal::Signal::{self, SIGABRT};
+use nix::sys::signal::kill;
 use nix::sys::wait::{Id, WaitPidFlag, waitid};
 use nix::unistd::Pid;
 
 use crate::{POLL, TIMEOUT, wait_for};
 
-/// A running process. It is killed and reaped when it is dropped.
+/// A running process. It is killed and reaped when it is dropped. If it is a member that has broken
+/// an invariant, the test fails then.
 pub struct Process {
     pub stdin: Option<ChildStdin>,
     pub stdout: Option<ChildStdout>,
@@ -197,9 +200,15 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // The test may be unwinding, so this must not panic.
         self.child.kill().ok();
-        self.child.wait().ok();
+        let has_aborted = self.child.wait().is_ok_and(|it| it.signal() == Some(SIGABRT as i32));
+        // A test of faults would start such a member again, and might pass.
+        if has_aborted && !thread::panicking() {
+            self.join();
+            let log = self.log();
+            let broken = log.lines().find(|line| line.contains("broken invariant"));
+            assert_eq!(broken, None, "a member has aborted");
+        }
     }
 }
 
@@ -242,6 +251,12 @@ mod tests {
         let mut process = shell("seq 30000; seq 30000 >&2; exit 3");
         assert_eq!(process.join().code(), Some(3));
         assert_eq!(process.lines().len(), 60_000);
+    }
+
+    #[test]
+    #[should_panic(expected = "broken invariant 2")]
+    fn a_member_that_breaks_an_invariant_fails_the_test() {
+        shell("echo broken invariant 2; ulimit -c 0; kill -ABRT $$").join();
     }
 
     #[test]
