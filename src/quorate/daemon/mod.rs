@@ -149,7 +149,6 @@ fn end_by(signal: Signal) {
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use super::*;
 
@@ -160,7 +159,7 @@ mod tests {
         run_to_end(async move {
             tokio::task::spawn_blocking(move || {
                 begun.send(()).expect("the test waits");
-                released.recv_timeout(Duration::from_secs(60)).ok();
+                released.recv_timeout(launcher::TIMEOUT).ok();
             });
             has_begun.await.expect("it begins");
         });

@@ -515,28 +515,6 @@ impl Cluster {
         .await
     }
 
-    /// The time from `since` until a write through one of `nodes` is acknowledged. A new write is
-    /// tried every 25 ms, because a write to a lost leader may never be answered.
-    pub async fn writable_after(&self, nodes: &[Node], since: Instant) -> Duration {
-        let mut attempts = tokio::task::JoinSet::new();
-        let clients: Vec<Client> = nodes.iter().map(|node| self.client(*node)).collect();
-        let mut every = tokio::time::interval(Duration::from_millis(25));
-        loop {
-            assert!(since.elapsed() < TIMEOUT, "no write is acknowledged");
-            tokio::select! {
-                _ = every.tick() => {
-                    for client in &clients {
-                        let client = client.clone();
-                        attempts.spawn(async move { client.put("!writable", "").await });
-                    }
-                }
-                Some(Ok(Ok(_))) = attempts.join_next() => {
-                    return since.elapsed();
-                }
-            }
-        }
-    }
-
     /// Waits until all of `nodes` have applied `revision`, and returns what hash they all have
     /// there.
     ///
