@@ -26,7 +26,6 @@ use crate::kit::rig::{run, wait_for};
 const MEMBERS: [Node; 3] = [0, 1, 2];
 /// Requests that each client has answered between two steps.
 const STEP: u64 = 15;
-/// A put that takes longer has failed.
 
 /// The current CAs and certificate of the clients, which each new connection uses.
 #[derive(Clone)]
