@@ -109,7 +109,7 @@ fn a_member_that_nobody_has_added() {
 }
 
 /// The simulator has the bound, in
-/// `outages::a_joining_member_waits_ten_seconds_for_each_silent_peer`.
+/// `outages::a_joining_member_waits_ten_seconds_for_each_silent_peer_and_not_for_a_dead_one`.
 #[test]
 fn a_member_that_joins_with_nobody_there() {
     needs::require!(Slow);

@@ -63,8 +63,8 @@ async fn read_on(client: Client) {
 }
 
 /// The simulator has the bounds, and leases of the shortest TTL, in
-/// `outages::a_leader_whose_disk_hangs_is_replaced_and_no_call_waits_for_that`. It has a disk that
-/// is only slow in `disks::a_leader_leaves_a_slow_disk_only_if_it_has_to_wait_for_it`.
+/// `outages::a_leader_whose_disk_hangs_is_replaced_and_no_call_waits_long_for_that`. It has a disk
+/// that is only slow in `disks::a_leader_leaves_a_slow_disk_only_if_it_has_to_wait_for_it`.
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
     needs::require!(Slow);

@@ -2,8 +2,8 @@
 //! `--hold-cluster-version`.
 //!
 //! Nothing shows that a leader has checked the versions and raised none. So the simulator checks
-//! that a hold lasts, in `hold::the_cluster_version_rises_only_when_no_member_holds_it` and
-//! `hold::a_lone_member_holds_the_cluster_version_across_a_restart`.
+//! that a hold lasts, in `hold::a_follower_holds_the_cluster_version_also_while_it_is_down` and
+//! `hold::a_single_member_holds_the_cluster_version_across_a_restart`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
