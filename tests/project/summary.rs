@@ -22,9 +22,10 @@ fn child() {
         Ok("is forbidden") => return needs::forbidden("no mounts"),
         Ok("is slow") => needs::require!(Slow),
         Ok("computes") => {
-            // The limit ends it after a second of CPU time, however long that takes.
-            let script = "ulimit -t 1; while :; do :; done";
-            return assert!(!Command::new("sh").args(["-c", script]).status().unwrap().success());
+            // It ends after a second of CPU time, however long that takes.
+            let script = "while read -r _ _ _ _ _ _ _ _ _ _ _ _ _ user system _ </proc/$$/stat &&
+                [ $((user + system)) -lt 100 ]; do :; done";
+            return assert!(Command::new("sh").args(["-c", script]).status().unwrap().success());
         }
         _ => return assert_eq!(std::env::var_os("ETCD_DATA_DIR"), None),
     }
