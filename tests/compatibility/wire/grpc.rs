@@ -294,9 +294,12 @@ async fn deadlines() {
     waited(took);
     // On a busy machine, the deadline may pass before the compaction is proposed.
     wait_for("a compaction that was given up, but is done", || async {
-        let said = ask(path, "500m", &compaction.encode_to_vec()).await.0.said();
-        assert!(said.0 == Code::OutOfRange || said == exceeded, "{said:?}");
-        if said == exceeded { Err(said.1) } else { Ok(()) }
+        let Err((code, _)) = member.api().range(pb::RangeRequest { revision: 4, ..get("a") }).await
+        else {
+            return Err(ask(path, "500m", &compaction.encode_to_vec()).await.0.said().1);
+        };
+        assert_eq!(code, Code::OutOfRange);
+        Ok(())
     })
     .await;
 

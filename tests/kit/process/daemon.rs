@@ -65,16 +65,20 @@ impl Daemon {
         })
     }
 
-    /// Whether the member has logged that it serves clients; if not, its log. Quorate and all
-    /// releases of etcd use the same words.
+    /// Whether the member has logged that it serves clients; if not, its log.
     ///
     /// # Panics
     /// If it has ended without that.
     pub fn readiness(&mut self) -> Result<(), String> {
         let ended = self.child.ended().map(|_| self.child.join());
         let log = self.log_text();
+        // With `--logger=zap`, etcd 3.4 has other words than all other programs.
+        let words = match log.contains(r#""etcd-version":"3.4."#) {
+            true => "serving client traffic",
+            false => "ready to serve client requests",
+        };
         match ended {
-            _ if log.contains("ready to serve client requests") => Ok(()),
+            _ if log.contains(words) => Ok(()),
             Some(status) => panic!("{status} before the member was ready: {log}"),
             None => Err(log),
         }
