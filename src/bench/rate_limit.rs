@@ -96,7 +96,10 @@ impl TicketSource {
         let ticket = match &self.paced {
             None => {
                 let start = Instant::now();
-                if self.slice.over(start) {
+                // A slice without a request would have no result, so the first may be late.
+                let is_first = self.slice.taken.load(Ordering::Relaxed) == 0
+                    && !self.slice.stop.load(Ordering::Relaxed);
+                if self.slice.over(start) && !is_first {
                     return None;
                 }
                 let number = self.slice.taken.fetch_add(1, Ordering::Relaxed);
@@ -240,6 +243,14 @@ mod tests {
             assert!(a.take().await.is_none() && b.take().await.is_none());
         });
         assert_eq!(a.unsent() + b.unsent(), 0);
+    }
+
+    #[test]
+    fn a_closed_loop_that_begins_after_its_deadline_sends_one_request() {
+        let supply = TicketSource::new(slice(3, None, Some(Duration::ZERO)), 0, 1);
+        on_runtime(async {
+            assert!(supply.take().await.is_some() && supply.take().await.is_none());
+        });
     }
 
     #[test]
