@@ -10,9 +10,9 @@ use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::manual;
 use crate::kit::process::BINARY;
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 const FIRST: &str = "/api/v1/namespaces/test/configmaps/m000";
@@ -110,14 +110,14 @@ async fn serves_kubernetes(watch_cache: &str) {
 #[test]
 fn an_api_server_with_its_watch_cache_outlives_the_leader() {
     needs::require!(KubeApiserver);
-    with_own_cluster(serves_kubernetes("--watch-cache=true"));
+    rig::run(serves_kubernetes("--watch-cache=true"));
 }
 
 /// Every list and watch reaches the members.
 #[test]
 fn an_api_server_without_a_watch_cache_outlives_the_leader() {
     needs::require!(KubeApiserver);
-    with_own_cluster(serves_kubernetes("--watch-cache=false"));
+    rig::run(serves_kubernetes("--watch-cache=false"));
 }
 
 /// Follows the steps of docs/inspect.md.
@@ -126,7 +126,7 @@ fn a_deleted_crd_comes_back_with_its_objects() {
     const KEY: &str =
         "/registry/apiextensions.k8s.io/customresourcedefinitions/widgets.example.com";
     needs::require!(KubeApiserver);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let options = Options { is_direct: true, ..deck.options() };
         let cluster = Cluster::start(Program::from_env(), 1, options).await;
@@ -166,7 +166,7 @@ fn a_deleted_crd_comes_back_with_its_objects() {
 #[test]
 fn events_and_leases_move_to_a_second_cluster_and_custom_resources_do_not() {
     needs::require!(KubeApiserver);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let start = || {
             let Options { args, secure, .. } = deck.options();

@@ -1,7 +1,6 @@
 //! The harness for fault tests: runs a cluster with clients on every member, injects a fault, and
 //! checks the history at the end.
 
-use std::future::Future;
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
@@ -45,11 +44,6 @@ pub fn under_load_of(
         recorder.progress(WARM).await;
         recorder.verify(&cluster, &members).await;
     });
-}
-
-/// A test that brings its own cluster.
-pub fn with_own_cluster<T>(test: impl Future<Output = T>) -> T {
-    rig::run(test)
 }
 
 /// Gives members 1 and 2 an election timeout that outlasts any stall. Member 0 keeps that of

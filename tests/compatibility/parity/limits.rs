@@ -28,8 +28,7 @@ use crate::features::limits::Ctl;
 use crate::kit::login::{CHEAP, Session, login, password};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program as Members;
-use crate::kit::rig::{TIMEOUT, run, wait_for};
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, TIMEOUT, run, wait_for};
 use crate::kit::server::Api;
 
 const PROGRAMS: [Program; 8] =
@@ -113,7 +112,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
         |program| Cell { fault: Fault::LinksReset, program, knows: Knows::One, demand: None };
     let cells = PROGRAMS.map(cell).into_iter().filter(Cell::prepare);
     let cells = Vec::from_iter(cells);
-    with_own_cluster(async {
+    rig::run(async {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let relayed = listener.local_addr().unwrap();
         let advertised = format!("--advertise-client-urls=http://{relayed}");

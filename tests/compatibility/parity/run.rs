@@ -18,10 +18,10 @@ use super::patroni::{LOOP_WAIT, Patroni};
 use super::program::{Api, Program};
 use super::server::Server;
 use crate::kit::login::CHEAP;
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program as Members;
-use crate::kit::scenario::with_own_cluster;
 
 /// Calls are counted for this long after all members serve again.
 const AFTERMATH: Duration = Duration::from_secs(3);
@@ -99,7 +99,7 @@ pub fn run(setting: &Setting, cells: &[Cell]) -> Vec<Outcome> {
     let logs = &setting.logs;
     fs::remove_dir_all(logs).ok();
     fs::create_dir_all(logs).unwrap();
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Members::Quorate, 3, setting.options.clone()).await;
         let mut observer = Observer::new(&cluster);
         if program.api() == Api::V3WithLogin {

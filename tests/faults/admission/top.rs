@@ -14,9 +14,9 @@ use crate::kit::deadlines::{ATTEMPT, TIMEOUT, ctl_timeouts};
 use crate::kit::deck::{Deck, shows};
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, wait_for};
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 /// `quorate ctl` with its global flags.
 struct Ctl(Vec<String>);
@@ -67,7 +67,7 @@ async fn start(members: usize, options: Options) -> Cluster {
 #[test]
 fn writes_lists_streams_and_events_count_for_their_prefix() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(1, Options::default()).await;
         let (mut client, ctl) = (cluster.client(0), Ctl::at(cluster.members[0].client_port));
         let mut before = [0; 3];
@@ -127,7 +127,7 @@ fn writes_lists_streams_and_events_count_for_their_prefix() {
 #[test]
 fn certificates_name_users_and_only_root_may_ask() {
     needs::require!(Slow, Curl);
-    with_own_cluster(async {
+    rig::run(async {
         // The other port then serves only gRPC.
         let (deck, web) = (Deck::new(), format!("https://{}", free_address()));
         let flags = [&format!("--listen-client-http-urls={web}"), "--enable-v2", "--bcrypt-cost=4"];
@@ -163,7 +163,7 @@ fn certificates_name_users_and_only_root_may_ask() {
 #[test]
 fn v2_counts_its_own_users_and_its_events() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(1, Options::default().with(&["--enable-v2"])).await;
         let port = cluster.members[0].client_port;
         for line in [
@@ -190,7 +190,7 @@ fn v2_counts_its_own_users_and_its_events() {
 #[test]
 fn each_member_answers_also_through_proxies() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(3, Options::default()).await;
         let ports = cluster.client_ports();
         let members = |json: &[u8]| {
@@ -233,7 +233,7 @@ fn each_member_answers_also_through_proxies() {
 #[test]
 fn against_etcd_the_error_says_why() {
     needs::require!(Slow, Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = Cluster::start(Program::Etcd, 1, Options::default()).await;
         Ctl::at(cluster.members[0].client_port).fails("top", "top is an extension of Quorate");
     });

@@ -9,8 +9,8 @@ use quorate_backup::time;
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 
 const KEY: &str = "--private-key=key";
 
@@ -91,19 +91,19 @@ async fn assert_heals(harm: fn(&Path)) {
 #[test]
 fn each_kind_of_deleted_object_is_counted_and_healed() {
     needs::require!(Slow);
-    with_own_cluster(assert_heals(delete));
+    rig::run(assert_heals(delete));
 }
 
 #[test]
 fn each_kind_of_damaged_object_is_counted_and_healed() {
     needs::require!(Slow);
-    with_own_cluster(assert_heals(flip));
+    rig::run(assert_heals(flip));
 }
 
 #[test]
 fn a_start_finds_what_was_lost_meanwhile() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
         for kind in ["/parts/", "/snapshots/", "/origin"] {
@@ -129,7 +129,7 @@ fn a_start_finds_what_was_lost_meanwhile() {
 #[test]
 fn verify_fails_unless_the_newest_state_can_be_restored() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, "--backup-check-interval=100ms"]).await;
         destroy(&mut cluster);

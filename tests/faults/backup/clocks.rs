@@ -8,7 +8,7 @@ use quorate_backup::payload::Entries;
 use quorate_core::backup::layout::{Name, SnapshotName};
 
 use super::{OFTEN, Store, assert_has, id, moment, number, text, write};
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 
 /// Rewrites the only history as if the clock had been ahead by `hours` at these revisions.
 fn shift(store: &Store, revisions: RangeInclusive<i64>, hours: i64) {
@@ -41,7 +41,7 @@ fn shift(store: &Store, revisions: RangeInclusive<i64>, hours: i64) {
 #[test]
 fn a_spell_of_a_wrong_clock_hides_no_writes() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         let (meant, at) = (write(&client, 5).await, moment().await);
@@ -84,7 +84,7 @@ fn an_unknown_tz_is_an_error_only_for_a_time_without_a_zone() {
 #[test]
 fn a_history_that_ends_in_the_future_does_not_pass_for_the_newest() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         let last = write(&client, 3).await;

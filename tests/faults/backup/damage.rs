@@ -5,9 +5,9 @@ use std::fs;
 
 use super::shipping::write_until_merged;
 use super::{OFTEN, Store, after, assert_has, keys, names, start, succeeded, text, write};
+use crate::kit::rig;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::scenario::with_own_cluster;
 
 const KEY: &str = "--private-key=key";
 
@@ -100,7 +100,7 @@ fn named(object: &str, flaw: Flaw) -> String {
 #[test]
 fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (cluster, client) = store.member(&[OFTEN]).await;
         write_until_merged(&store, &client).await;
@@ -149,7 +149,7 @@ fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
 #[test]
 fn a_bad_snapshot_is_named_and_replaced_by_the_one_before() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         let early = write(&client, 5).await;
@@ -206,7 +206,7 @@ fn a_bad_snapshot_is_named_and_replaced_by_the_one_before() {
 #[test]
 fn a_member_begins_again_if_its_history_is_deleted_or_its_end_is_damaged() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         fs::rename(store.root(), store.path("deleted")).unwrap();

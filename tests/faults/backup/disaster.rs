@@ -16,10 +16,10 @@ use seeded::{Random, env_number};
 use tokio::task::JoinSet;
 
 use super::{Store, destroy, keys, start, text};
+use crate::kit::rig;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::s3::{self, S3Server};
-use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::op;
 
 const SHARED_KEYS: u64 = 5000;
@@ -132,7 +132,7 @@ fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision(
     };
     println!("the store is {}", store.url);
     store.program = binary.clone().unwrap_or(store.program);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = store.prepare(3, Options { binary, ..Options::stock() });
         let (mut random, mut state, mut losses) = (Random::new(seed), State::new(), Vec::new());
         start(&mut cluster).await;

@@ -4,8 +4,7 @@
 use super::{OFTEN, Store, assert_has, destroy, id, keys, number, start, write};
 use crate::kit::process::copy_dir;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// A place for a member with the name, the peer URL and so the IDs of the only member of `cluster`.
 fn twin(store: &Store, cluster: &Cluster) -> Cluster {
@@ -48,7 +47,7 @@ async fn assert_kept_apart(store: &Store, mut pair: [Cluster; 2]) {
 #[test]
 fn two_clusters_that_one_command_has_restored_get_two_histories() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         store.wait_for(write(&client, 5).await).await;
@@ -66,7 +65,7 @@ fn two_clusters_that_one_command_has_restored_get_two_histories() {
 #[test]
 fn a_copy_of_the_disks_gets_a_history_of_its_own() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
         cluster.terminate(0).await;
@@ -79,7 +78,7 @@ fn a_copy_of_the_disks_gets_a_history_of_its_own() {
 #[test]
 fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         let old = store.wait_for(write(&client, 5).await).await;
@@ -103,7 +102,7 @@ fn a_cluster_that_is_founded_anew_by_mistake_leaves_the_old_data_restorable() {
 #[test]
 fn a_drill_with_the_url_of_production_is_not_taken_for_it_in_silence() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_production, client) = store.member(&[OFTEN]).await;
         let old = store.histories().remove(0);

@@ -9,9 +9,8 @@ use serde_json::{Value, json};
 use super::{Store, destroy, moment, start};
 use crate::kit::apiserver::{ApiServer, Watch, version};
 use crate::kit::deck::Deck;
-use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::cluster::Options;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, TIMEOUT};
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 
@@ -68,7 +67,7 @@ fn map(name: &str, color: &str) -> Value {
 #[test]
 fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
     needs::require!(Slow, KubeApiserver);
-    with_own_cluster(async {
+    rig::run(async {
         let (deck, store) = (Deck::new(), Store::directory());
         let Options { args, secure, .. } = deck.options();
         let mut cluster = store.prepare(3, Options { args, secure, ..Options::default() });
@@ -113,7 +112,7 @@ fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
 #[test]
 fn after_a_lost_quorum_a_running_api_server_shows_the_surviving_data() {
     needs::require!(Slow, KubeApiserver);
-    with_own_cluster(async {
+    rig::run(async {
         let (deck, store) = (Deck::new(), Store::directory());
         let Options { args, secure, .. } = deck.options();
         let mut cluster = store.prepare(3, Options { args, secure, ..Options::default() });

@@ -13,9 +13,8 @@ use serde_json::{Value, json};
 use super::{OFTEN, Store, after, assert_has, moment, succeeded, text};
 use crate::kit::ports::free_address;
 use crate::kit::process::{BINARY, Daemon};
-use crate::kit::rig::wait_for;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, CREDENTIALS, S3Server};
-use crate::kit::scenario::with_own_cluster;
 use crate::project::chart::Release;
 
 struct Machine {
@@ -130,7 +129,7 @@ async fn follow_the_manual(data_dir: &str) {
 fn the_manual_restores_members_with_dots_in_their_names() {
     needs::require!(Slow);
     for data_dir in ["--data-dir var/lib/quorate", "", "--data-dir srv/etcd-NAME"] {
-        with_own_cluster(follow_the_manual(data_dir));
+        rig::run(follow_the_manual(data_dir));
     }
 }
 
@@ -200,7 +199,7 @@ fn container(
 #[test]
 fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate() {
     needs::require!(Slow, Program("helm"), S3Servers, Openssl);
-    with_own_cluster(async {
+    rig::run(async {
         let (certificates, others) = (s3::self_signed(), s3::self_signed());
         let server = S3Server::minio_with(Some(certificates.path()));
         let to = s3::url(server.address, "prod").replace("http:", "https:");

@@ -3,9 +3,9 @@
 
 use super::{OFTEN, Store, assert_has, id, keys, number, start, write};
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::wait_for;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
-use crate::kit::scenario::{fill, metric, page, with_own_cluster};
+use crate::kit::scenario::{fill, metric, page};
 
 /// Waits until the metric `quorate_backup_NAME` is `wanted`, and returns it.
 pub async fn wait_until(cluster: &Cluster, name: &str, wanted: impl Fn(f64) -> bool) -> f64 {
@@ -31,7 +31,7 @@ async fn assert_serves(cluster: &Cluster) {
 fn an_absent_directory_is_bridged_up_to_the_bound_and_then_leaves_a_gap() {
     needs::require!(Slow);
     const BOUND: f64 = 200_000.0;
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mount, away) = (store.path("mount"), store.path("away"));
         let unmount = || std::fs::rename(&mount, &away).unwrap();
@@ -93,7 +93,7 @@ fn a_store_that_hangs_or_refuses_holds_up_no_start_write_or_stop() {
     let server = S3Server::minio();
     let proxy = S3Proxy::before(&server, 0);
     let store = Store::at(s3::url(proxy.address, "outage"));
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
         proxy.set(&[Fault::Hang]);
         start(&mut cluster).await;
@@ -122,7 +122,7 @@ fn a_store_without_conditional_puts_is_refused_unless_the_url_accepts_it() {
     let proxy = S3Proxy::before(&server, 0);
     proxy.set(&[Fault::IgnoredCondition]);
     let store = Store::at(s3::url(proxy.address, "unconditional"));
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
         start(&mut cluster).await;
         cluster.wait_logged(0, 0, "the store ignores conditional puts").await;

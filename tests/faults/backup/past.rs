@@ -6,15 +6,15 @@ use serde_json::Value;
 
 use super::{OFTEN, Store, assert_has, keys, moment, succeeded, text};
 use crate::kit::deadlines::ctl_timeouts;
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::op;
 
 #[test]
 fn keys_are_shown_and_compared_behind_a_compaction() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;
         let binary = b"\x1b[2J\n\xff";
@@ -59,7 +59,7 @@ fn keys_are_shown_and_compared_behind_a_compaction() {
 #[test]
 fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let public = format!("--backup-public-key={}", store.keygen("private.key"));
         let (cluster, client) = store.member(&[OFTEN, &public]).await;

@@ -3,14 +3,14 @@
 
 use super::{OFTEN, Store, id, keys, start, write};
 use crate::kit::manual::forcing_flags;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
-use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn a_bump_begins_a_history_that_a_restore_prefers_to_the_longer_one_before() {
     needs::require!(Slow);
     for engine in ["redb", "bbolt", "lmdb", "fjall", "memory"] {
-        with_own_cluster(async {
+        rig::run(async {
             let (store, engine) = (Store::directory(), format!("--engine={engine}"));
             let mut cluster = store.prepare(3, Options::default().with(&[OFTEN, &engine]));
             start(&mut cluster).await;

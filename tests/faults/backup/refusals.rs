@@ -3,8 +3,8 @@
 use super::{Store, assert_has, names, write};
 use crate::kit::ports::free_address;
 use crate::kit::process::Setup;
+use crate::kit::rig;
 use crate::kit::s3::{self, CREDENTIALS};
-use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn members_and_tools_refuse_a_bad_url_without_repeating_its_secret() {
@@ -48,7 +48,7 @@ fn a_member_refuses_a_bad_key_or_half_of_its_credentials() {
 #[test]
 fn a_moment_that_the_backup_lacks_is_refused_with_those_that_it_has() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         assert_has(&store.refused("restore", &[]), &["Ann's backup", "No such file"]);
         std::fs::create_dir(store.root()).unwrap();

@@ -14,8 +14,7 @@ use crate::kit::process::files;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::server::{Api, put_of};
 
 /// Checks that a watcher that resumes behind `seen` is told to list again.
@@ -33,7 +32,7 @@ pub fn api(cluster: &Cluster) -> Api {
 #[test]
 fn a_revision_or_a_time_is_restored_and_no_revision_repeats() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[]).await;
         let early = write(&client, 20).await;
@@ -63,7 +62,7 @@ fn a_revision_or_a_time_is_restored_and_no_revision_repeats() {
 #[test]
 fn each_engine_ships_and_is_restored_into() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN, "--engine=memory"]).await;
         let mut seen = write(&client, 30).await;
@@ -101,7 +100,7 @@ fn each_engine_ships_and_is_restored_into() {
 fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
     needs::require!(Slow);
     let Some(release) = crate::kit::peers::followed() else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;
         let seen = write(&client, 30).await;
@@ -144,7 +143,7 @@ fn etcd_starts_on_a_snapshot_file_and_on_a_directory_of_bbolt() {
 #[test]
 fn users_and_the_keys_of_the_v2_api_come_back() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let (store, flags) = (Store::directory(), [CHEAP[0], CHEAP[1], "--enable-v2"]);
         let mut cluster = store.prepare(1, Options::default().with(&flags));
         let address = ([127, 0, 0, 1], cluster.members[0].client_port).into();
@@ -191,7 +190,7 @@ fn users_and_the_keys_of_the_v2_api_come_back() {
 #[test]
 fn a_lease_starts_with_its_full_ttl() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let gates = "--feature-gates=LeaseCheckpoint=true,LeaseCheckpointPersist=true";
         let (cluster, client) = store.member(&[OFTEN, gates]).await;
@@ -226,7 +225,7 @@ fn a_lease_starts_with_its_full_ttl() {
 #[test]
 fn a_dry_run_pins_the_state_and_no_restore_replaces_a_member() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_cluster, client) = store.member(&[OFTEN]).await;
         store.wait_for(write(&client, 5).await).await;
@@ -249,7 +248,7 @@ fn a_dry_run_pins_the_state_and_no_restore_replaces_a_member() {
 #[test]
 fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (cluster, _) = store.member(&[OFTEN]).await;
         let old = &cluster.members[0];

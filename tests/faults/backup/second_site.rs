@@ -8,8 +8,8 @@ use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::manual::command;
 use crate::kit::process::BINARY;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 
 const FLAGS: [&str; 2] = [OFTEN, "--backup-check-interval=1s"];
 
@@ -29,7 +29,7 @@ async fn assert_warns_of_a_rival(cluster: &Cluster) {
 #[test]
 fn a_second_site_is_restored_by_the_manual_and_both_notice_when_the_first_returns() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut old, client) = store.member(&FLAGS).await;
         store.wait_for(write(&client, 5).await).await;

@@ -8,9 +8,9 @@ use super::restore::api;
 use super::{OFTEN, Store, assert_has, keys, names, start, write};
 use crate::kit::login::{CHEAP, Session, login, password, secure};
 use crate::kit::process::files;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
-use crate::kit::scenario::with_own_cluster;
 
 fn has(bytes: &[u8], part: &str) -> bool {
     bytes.windows(part.len()).any(|window| window == part.as_bytes())
@@ -44,7 +44,7 @@ fn readable(store: &Store) -> Vec<u8> {
 #[test]
 fn no_object_has_a_login_token_or_a_password() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, CHEAP[0], CHEAP[1]]).await;
         secure(api(&cluster), &[]).await;
@@ -75,7 +75,7 @@ fn no_object_has_a_login_token_or_a_password() {
 #[test]
 fn an_encrypted_backup_needs_its_private_keys() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (old, new) = (store.keygen("old.key"), store.keygen("new.key"));
         let file = std::fs::metadata(store.path("old.key")).unwrap();
@@ -131,7 +131,7 @@ fn no_log_has_the_credentials() {
         let keys = format!("aws_access_key_id={key_id}\naws_secret_access_key={}", s3::SECRET);
         pki::replace(&file, format!("[default]\n{keys}\n{more}\n").as_bytes());
     };
-    with_own_cluster(async {
+    rig::run(async {
         save(&format!("aws_session_token={TOKEN}"));
         let mut cluster = store.prepare(1, Options::default().with(&[OFTEN, "--log-level=debug"]));
         // Its refusal repeats the request, with the token.

@@ -3,9 +3,9 @@
 
 use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::kit::rig::cluster::Options;
-use crate::kit::rig::wait_for;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
-use crate::kit::scenario::{fill, with_own_cluster};
+use crate::kit::scenario::fill;
 
 const FAULTS: [Fault; 6] = [
     Fault::InternalError,
@@ -67,11 +67,11 @@ async fn survives_faults(server: S3Server) {
 #[test]
 fn minio_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
     needs::require!(Slow, S3Servers);
-    with_own_cluster(survives_faults(S3Server::minio()));
+    rig::run(survives_faults(S3Server::minio()));
 }
 
 #[test]
 fn seaweedfs_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
     needs::require!(Slow, S3Servers);
-    with_own_cluster(survives_faults(S3Server::seaweedfs()));
+    rig::run(survives_faults(S3Server::seaweedfs()));
 }

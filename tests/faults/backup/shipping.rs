@@ -7,8 +7,8 @@ use quorate_proto::etcdserverpb as pb;
 use super::{OFTEN, Store, assert_has, id, keys, names, number, start, write};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 
 /// Writes until the backup has merged segments. Returns the last revision.
 pub async fn write_until_merged(store: &Store, client: &Client) -> i64 {
@@ -32,7 +32,7 @@ async fn put_some(cluster: &Cluster, name: &str) {
 #[test]
 fn nothing_is_shipped_while_clients_only_read_and_keep_leases_alive() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (cluster, client) = store.member(&[OFTEN, "--enable-v2"]).await;
         let mut leases = client.lease.clone();
@@ -55,7 +55,7 @@ fn nothing_is_shipped_while_clients_only_read_and_keep_leases_alive() {
 #[test]
 fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN]).await;
         cluster.kill(0);
@@ -84,7 +84,7 @@ fn a_stop_ships_the_last_writes_and_a_start_those_that_a_kill_has_left() {
 #[test]
 fn a_long_interval_does_not_delay_the_first_snapshot() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::default().with(&["--backup-interval=1h"]));
         start(&mut cluster).await;
@@ -95,7 +95,7 @@ fn a_long_interval_does_not_delay_the_first_snapshot() {
 #[test]
 fn changes_of_leader_keep_one_history() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::stock().with(&["--backup-interval=100ms"]));
         start(&mut cluster).await;
@@ -137,7 +137,7 @@ fn changes_of_leader_keep_one_history() {
 fn a_follower_ships_under_a_leader_that_is_an_etcd() {
     needs::require!(Slow);
     let Some(release) = crate::kit::peers::followed() else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let mut cluster = store.prepare(3, Options::default());
         cluster.members[0].binary = Some(release.join("etcd"));
@@ -157,7 +157,7 @@ fn a_follower_ships_under_a_leader_that_is_an_etcd() {
 #[test]
 fn merged_segments_keep_each_revision() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         let last = write_until_merged(&store, &client).await;
@@ -184,7 +184,7 @@ fn merged_segments_keep_each_revision() {
 #[test]
 fn retention_keeps_the_chain_and_what_is_not_its_own() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (_other, _) = store.member(&[]).await;
         let other = id(&store.histories()[0]).to_owned();

@@ -3,13 +3,13 @@
 use super::outage::wait_until;
 use super::{OFTEN, Store, assert_has, keys, start, write};
 use crate::kit::process::Setup;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
-use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn the_members_with_the_key_ship_for_a_leader_without_it() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let public = store.keygen("key");
         let mut cluster = store.prepare(3, Options::default().with(&[OFTEN]));
@@ -66,7 +66,7 @@ fn a_start_logs_its_retention_and_a_doubtful_store() {
 #[test]
 fn a_restart_right_after_a_raft_snapshot_leaves_no_gap() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, _) = store.member(&[OFTEN, "--snapshot-count=1"]).await;
         for writes in 1..=4 {

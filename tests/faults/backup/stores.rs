@@ -13,9 +13,8 @@ use crate::kit::azurite::{self, Azurite};
 use crate::kit::ports::free_listener;
 use crate::kit::process::{BINARY, Daemon};
 use crate::kit::rig::client::Client;
-use crate::kit::rig::wait_for;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
-use crate::kit::scenario::with_own_cluster;
 
 const BRIEFLY: &str = "--backup-retention=1s";
 
@@ -34,7 +33,7 @@ async fn assert_deletes(store: &Store, client: &Client) {
 #[test]
 fn azure_takes_a_backup_expires_it_and_restores_it() {
     needs::require!(Slow, Program("node"), Program("azurite-blob"));
-    with_own_cluster(async {
+    rig::run(async {
         let server = Azurite::start();
         let with =
             |name, value| Store { env: vec![(name, value)], ..Store::at(server.url.clone()) };
@@ -57,7 +56,7 @@ fn azure_takes_a_backup_expires_it_and_restores_it() {
 #[test]
 fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
     needs::require!(Slow, S3Servers);
-    with_own_cluster(async {
+    rig::run(async {
         let server = S3Server::minio();
         let proxy = S3Proxy::before(&server, 0);
         proxy.set_rule(|head| match head.split(' ').next()? {
@@ -99,7 +98,7 @@ fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
 #[test]
 fn tools_do_not_list_merged_segments_and_get_past_histories_that_they_may_not_read() {
     needs::require!(Slow, S3Servers);
-    with_own_cluster(async {
+    rig::run(async {
         let server = S3Server::minio();
         let proxy = S3Proxy::before(&server, 0);
         let [store, direct] = [proxy.address, server.address].map(|at| Store::at(s3::url(at, "")));
@@ -132,7 +131,7 @@ fn tools_do_not_list_merged_segments_and_get_past_histories_that_they_may_not_re
 #[test]
 fn odd_names_in_a_directory_stop_neither_members_nor_tools() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let (mut cluster, client) = store.member(&[OFTEN]).await;
         store.wait_for(write(&client, 1).await).await;

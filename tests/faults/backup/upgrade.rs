@@ -4,13 +4,14 @@ use std::path::{Path, PathBuf};
 
 use super::{OFTEN, Store, keys, start, write};
 use crate::kit::process::{BINARY, copy_dir};
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::scenario::metric;
 
 #[test]
 fn a_backup_of_release_0_3_0_restores() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let store = Store::directory();
         let written =
             Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/faults/backup/release-0.3.0");
@@ -29,7 +30,7 @@ fn a_backup_of_release_0_3_0_restores() {
 fn a_rolling_upgrade_continues_the_history() {
     let old =
         PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program"));
-    with_own_cluster(async {
+    rig::run(async {
         let mut store = Store::directory();
         let options = Options { binary: Some(old.clone()), ..Options::default() };
         let mut cluster = store.prepare(3, options.with(&[OFTEN]));

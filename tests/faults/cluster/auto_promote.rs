@@ -8,8 +8,8 @@ use crate::kit::login::secure;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{fill, metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::{fill, metric};
 use crate::kit::server::Api;
 
 const READY: &str = "ready to serve client requests";
@@ -65,7 +65,7 @@ async fn promotes_itself(leader: Program, with_auth: bool) {
 fn a_learner_promotes_itself() {
     needs::require!(Slow);
     for with_auth in [false, true] {
-        with_own_cluster(promotes_itself(Program::Quorate, with_auth));
+        rig::run(promotes_itself(Program::Quorate, with_auth));
     }
 }
 
@@ -73,6 +73,6 @@ fn a_learner_promotes_itself() {
 fn a_learner_promotes_itself_under_a_leader_of_etcd() {
     needs::require!(Slow, Etcd34);
     for with_auth in [false, true] {
-        with_own_cluster(promotes_itself(Program::Etcd, with_auth));
+        rig::run(promotes_itself(Program::Etcd, with_auth));
     }
 }

@@ -18,8 +18,8 @@ use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, others, page, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::{metric, others, page};
 
 /// Whose newest value is damaged.
 const KEY: &str = "k3";
@@ -37,7 +37,7 @@ pub fn on_redb(test: impl Future<Output = ()>) {
         needs::missing("the store of etcd is not opened here");
         return;
     }
-    with_own_cluster(test);
+    rig::run(test);
 }
 
 /// A cluster with ten keys, each put twice, that all members have applied.

@@ -11,14 +11,14 @@ use crate::kit::manual::command;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{TIMEOUT, wait_for};
-use crate::kit::scenario::{fill, metric, with_own_cluster};
+use crate::kit::rig::{self, TIMEOUT, wait_for};
+use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
 
 #[test]
 fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::default());
         let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 40) else { return };
         for node in 0..3 {
@@ -59,7 +59,7 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
 #[test]
 fn disks_that_all_fill_stop_writes_until_a_compaction() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());
         let mount = |node: usize| Tmpfs::mount(&cluster.members[node].data, 260);
         let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };

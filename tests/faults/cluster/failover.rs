@@ -12,13 +12,13 @@ use tonic::transport::Endpoint;
 use crate::kit::deadlines::expiring;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, others, wait_metric, with_own_cluster, with_patient_peers};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::{metric, others, wait_metric, with_patient_peers};
 
 #[test]
 fn writes_that_die_with_the_leader_take_effect_once() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let options = with_patient_peers(Options { is_direct: true, ..Options::stock() });
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
         let (leader, rest) = (0, others(0));
@@ -56,7 +56,7 @@ async fn health(cluster: &Cluster, node: usize) -> ServingStatus {
 #[test]
 fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_off() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let own_args = vec![vec![], vec!["--fast-failover=false".to_owned()], vec![]];
         let options = Options { own_args, ..Options::brisk() };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
@@ -100,7 +100,7 @@ fn a_member_that_is_cut_off_refuses_only_marked_calls_unless_that_is_switched_of
 #[test]
 fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let request = pb::LeaseGrantRequest { ttl: 600, id: 0 };
         let id = cluster.client(1).lease.lease_grant(request).await.unwrap().into_inner().id;
@@ -119,7 +119,7 @@ fn ctl_renews_a_lease_beside_a_member_that_is_cut_off() {
 #[test]
 fn a_tie_breaker_hands_the_leadership_over() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let own_args = vec![vec![], vec![], vec!["--leader-priority=-1".to_owned()]];
         let cluster =
             Cluster::start(Program::Quorate, 3, Options { own_args, ..Options::default() }).await;

@@ -4,14 +4,13 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// The applier stalls right after it has published the revoke.
 #[test]
 fn a_lease_whose_keys_are_gone_is_not_listed() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
         let client = cluster.client(0);
         client.lease.clone().lease_grant(pb::LeaseGrantRequest { ttl: 600, id: 5 }).await.unwrap();

@@ -25,8 +25,7 @@ use crate::kit::rig::client::{Client, revision};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{TIMEOUT, wait_for};
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, TIMEOUT, wait_for};
 
 /// A connection for calls without a deadline.
 fn channel(port: u16) -> Channel {
@@ -83,7 +82,7 @@ const CONTENDERS: i64 = 20;
 #[test]
 fn twenty_contenders_are_served_in_order() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let client = cluster.client(0);
         let mut waiting = Vec::new();
@@ -365,7 +364,7 @@ async fn progress(record: &Record, count: usize) {
 #[test]
 fn no_two_hold_a_lock_when_the_leader_is_killed() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::stock()).await;
         under_contention(&mut cluster, Trouble::None, async |cluster, record| {
             for _ in 0..2 {
@@ -386,7 +385,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
     if Program::from_env() == Program::Etcd {
         return needs::missing("etcd before 3.5 gives locks to those whose leases have ended");
     }
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::stock()).await;
         under_contention(&mut cluster, Trouble::Leases, async |cluster, record| {
             progress(record, 40).await;
@@ -403,7 +402,7 @@ fn no_two_hold_a_lock_when_callers_leave_and_leases_end() {
 #[test]
 fn who_waits_outlives_the_leader() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
         let followers: Vec<Node> = (0..3).filter(|node| *node != leader).collect();
@@ -449,7 +448,7 @@ fn who_waits_outlives_the_leader() {
 #[test]
 fn a_member_that_is_cut_off_gives_no_locks() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = Cluster::start(Program::from_env(), 3, Options::default()).await;
         let leader = cluster.leader().await;
         let cut = (0..3).find(|node| *node != leader).unwrap();
@@ -480,7 +479,7 @@ fn a_member_that_is_cut_off_gives_no_locks() {
 #[test]
 fn a_learner_gives_no_locks() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::from_env(), 1, Options::default()).await;
         let joining = cluster.place_joining(&[0]);
         let url = cluster.members[joining].peer_url.clone();

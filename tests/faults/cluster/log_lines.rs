@@ -4,8 +4,7 @@
 
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 const CONNECTED: &str = "established TCP streaming connection with remote peer";
 const REMOVED: &str = "the member has been permanently removed from the cluster";
@@ -29,7 +28,7 @@ async fn run_until(cluster: &mut Cluster, text: &str) -> String {
 #[test]
 fn a_start_tells_whether_the_directory_belongs_to_the_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::from_env(), 3, Options::brisk()).await;
         let id = cluster.id(2).await;
         cluster.terminate(2).await;

@@ -15,8 +15,7 @@ use crate::kit::process::files;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 const A: Node = 0;
 const B: Node = 1;
@@ -144,7 +143,7 @@ fn restore_by(program: &[&str], cluster: &Cluster, node: Node, backup: &Path) {
 #[test]
 fn a_hole_in_the_wal_loses_no_write() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = only_two_have_the_puts().await;
         let path = cluster.members[B].data.join("member/wal/0000000000000000-0000000000000000.wal");
         let mut bytes = fs::read(&path).unwrap();
@@ -161,7 +160,7 @@ fn a_hole_in_the_wal_loses_no_write() {
 #[test]
 fn a_wiped_member_does_not_vote_under_its_old_id() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = only_two_have_the_puts().await;
         wipe(&cluster, B);
         // Without pre-vote, a campaign would raise the term in B's log, and the next start would
@@ -181,7 +180,7 @@ fn a_wiped_member_does_not_vote_under_its_old_id() {
 #[test]
 fn a_member_is_restored_only_together_with_the_others() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
@@ -214,7 +213,7 @@ fn a_member_is_restored_only_together_with_the_others() {
 #[test]
 fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
@@ -240,7 +239,7 @@ fn an_empty_member_does_not_found_a_cluster_with_a_restored_one() {
 #[test]
 fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
     needs::require!(Slow, Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three(Options::default()).await;
         put_all(&cluster).await;
         has_all_puts(&mut cluster, A).await;
@@ -259,7 +258,7 @@ fn a_cluster_that_etcdctl_3_4_has_restored_with_its_old_ids_starts() {
 #[test]
 fn the_wiped_first_member_of_a_grown_cluster_does_not_found_it_again() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::Quorate, 1, without_repair()).await;
         let second = cluster.place_joining(&[A]);
         cluster.client(A).member_add(&cluster.members[second].peer_url, false).await.unwrap();

@@ -17,8 +17,8 @@ use crate::kit::page::{described, fetch, parse};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{TIMEOUT, failpoints, wait_for};
-use crate::kit::scenario::{fill, others, with_own_cluster};
+use crate::kit::rig::{self, TIMEOUT, failpoints, wait_for};
+use crate::kit::scenario::{fill, others};
 
 /// What takes more than this cluster, and who sees it move.
 const ELSEWHERE: &[(&str, &str)] = &[
@@ -199,7 +199,7 @@ fn all_metrics_move() {
     if !failpoints::there_are(Program::from_env()) {
         return;
     }
-    with_own_cluster(async {
+    rig::run(async {
         // Most calls must succeed, and go to the member that led at the start. So there may be no
         // election.
         let options = Options { election_ms: Options::default().election_ms, ..Options::brisk() };

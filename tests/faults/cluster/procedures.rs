@@ -11,8 +11,7 @@ use crate::kit::process::copy_dir;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// Runs a command beside the members, in the folder of the cluster. `Err` has what a command that
 /// failed wrote.
@@ -141,7 +140,7 @@ async fn restored(mut old: Cluster, backup: &str) -> Cluster {
 #[test]
 fn a_lost_member_is_replaced() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Replacing a member";
         let mut cluster = three().await;
         // The commands that follow the loss wait for no election.
@@ -160,7 +159,7 @@ fn a_lost_member_is_replaced() {
 #[test]
 fn a_member_moves_with_its_data() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Moving a member";
         let mut cluster = three().await;
         cluster.let_lead(0).await;
@@ -182,7 +181,7 @@ fn a_member_moves_with_its_data() {
 #[test]
 fn a_member_alone_founds_the_cluster_anew() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Lost quorum";
         let mut cluster = three().await;
         let revision = cluster.client(0).revision().await.unwrap();
@@ -208,7 +207,7 @@ fn a_member_alone_founds_the_cluster_anew() {
 #[test]
 fn a_learner_at_a_second_site_founds_the_cluster_anew() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "From a learner";
         let mut cluster = three().await;
         let learner = cluster.place_joining(&[0, 1, 2]);
@@ -244,7 +243,7 @@ fn a_learner_at_a_second_site_founds_the_cluster_anew() {
 #[test]
 fn a_backup_becomes_a_new_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Saving a snapshot";
         let cluster = three().await;
         run(&cluster, &command(SECTION, "snapshot save", &[])).unwrap();
@@ -262,7 +261,7 @@ fn a_backup_becomes_a_new_cluster() {
 #[test]
 fn all_members_are_lost_and_restored() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let old = three().await;
         let before = old.client(0).revision().await.unwrap();
         run(&old, &command("Saving a snapshot", "snapshot save", &[])).unwrap();
@@ -276,7 +275,7 @@ fn all_members_are_lost_and_restored() {
 #[test]
 fn etcd_is_taken_over_where_it_is() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Taking over from etcd";
         let Some(mut cluster) = three_of_etcd().await else { return };
         run(&cluster, &command(SECTION, "snapshot save before.db", &[])).unwrap();
@@ -293,7 +292,7 @@ fn etcd_is_taken_over_where_it_is() {
 #[test]
 fn etcd_is_taken_over_while_it_serves_and_taken_back() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Taking over from etcd";
         let Some(mut cluster) = three_of_etcd().await else { return };
         let etcd = cluster.members[0].binary.clone().expect("the path of etcd");
@@ -307,7 +306,7 @@ fn etcd_is_taken_over_while_it_serves_and_taken_back() {
 #[test]
 fn etcd_is_taken_over_through_a_snapshot() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let Some(old) = three_of_etcd().await else { return };
         run(&old, &command("Taking over from etcd", "snapshot save move.db", &[])).unwrap();
         all_hold_the_data(&restored(old, "move.db").await).await;
@@ -318,7 +317,7 @@ fn etcd_is_taken_over_through_a_snapshot() {
 fn a_cluster_goes_back_to_etcd_3_6() {
     needs::require!(Slow);
     let Some(old) = peers::release("3.6.14") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         const SECTION: &str = "Going back to etcd 3.6";
         let engines = ["bbolt", "redb", "bbolt"].map(|engine| vec![format!("--engine={engine}")]);
         let options = Options { own_args: engines.into(), ..Options::default() };

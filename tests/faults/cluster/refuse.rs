@@ -5,8 +5,8 @@ use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{cannot_serve, under_load_of, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::{cannot_serve, under_load_of};
 
 /// Waits until a log names the clash of cluster IDs, on either side.
 async fn mismatch_is_logged(cluster: &Cluster, nodes: &[Node]) {
@@ -54,7 +54,7 @@ fn a_member_with_the_token_of_another_cluster() {
 #[test]
 fn a_member_with_the_directory_of_another_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let program = Program::from_env();
         let foreign = {
             let mut other = Cluster::prepare(program, 3, Options::default());
@@ -113,7 +113,7 @@ fn a_member_that_nobody_has_added() {
 #[test]
 fn a_member_that_joins_with_nobody_there() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::prepare(Program::from_env(), 2, Options::default());
         let stray = cluster.place_joining(&[0, 1]);
         let (status, log) = cluster.refused(stray).await;

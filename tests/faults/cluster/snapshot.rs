@@ -7,8 +7,8 @@ use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{TIMEOUT, run, wait_for};
-use crate::kit::scenario::{fill, metric, others, under_load, under_load_of, with_own_cluster};
+use crate::kit::rig::{self, TIMEOUT, run, wait_for};
+use crate::kit::scenario::{fill, metric, others, under_load, under_load_of};
 
 /// A snapshot each hundred entries, and as few entries kept behind it as can be.
 fn options() -> Options {
@@ -91,7 +91,7 @@ fn only_to_who_lacks_more_than_is_kept() {
 fn to_the_second_member_of_a_cluster() {
     needs::require!(Slow);
     for is_learner in [false, true] {
-        with_own_cluster(async {
+        rig::run(async {
             let mut cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
             let first = cluster.client(0);
             fill(&first, 100, 2000).await;

@@ -14,8 +14,7 @@ use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// A cluster of `release` as kubeadm makes one: all but the founder have joined as learners and
 /// were promoted. The founder was replaced since.
@@ -125,28 +124,28 @@ async fn taken_over(release: &Path, args: &[&str]) {
 fn of_etcd_3_5_whose_log_has_the_promotions() {
     needs::require!(Slow);
     let Some(release) = release("3.5.18") else { return };
-    with_own_cluster(taken_over(&release, &[]));
+    rig::run(taken_over(&release, &[]));
 }
 
 #[test]
 fn of_etcd_3_5_whose_snapshots_have_them() {
     needs::require!(Slow);
     let Some(release) = release("3.5.18") else { return };
-    with_own_cluster(taken_over(&release, &["--snapshot-count=20"]));
+    rig::run(taken_over(&release, &["--snapshot-count=20"]));
 }
 
 #[test]
 fn of_etcd_3_6() {
     needs::require!(Slow);
     let Some(release) = release("3.6.14") else { return };
-    with_own_cluster(taken_over(&release, &["--snapshot-count=20"]));
+    rig::run(taken_over(&release, &["--snapshot-count=20"]));
 }
 
 #[test]
 fn of_etcd_3_7_which_takes_them_back() {
     needs::require!(Slow);
     let Some(release) = release("3.7.5") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (mut cluster, recorder, members) = grown(&release, &["--snapshot-count=20"]).await;
         let etcd = release.join("etcd");
         let shared = etcds().expect("it is always built in");
@@ -175,7 +174,7 @@ fn run(program: &Path, args: &[String]) {
 fn that_etcdutl_has_restored() {
     needs::require!(Slow);
     for release in ["3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(release) {
-        with_own_cluster(async {
+        rig::run(async {
             let mut old = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
             for n in 0..50 {
                 let (key, value) = (format!("k{n}"), format!("v{n}"));

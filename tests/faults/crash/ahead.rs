@@ -10,8 +10,8 @@ use crate::features::migration::etcd;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 
 const VICTIM: usize = 2;
 
@@ -55,11 +55,11 @@ async fn kill_ahead(engine: &str, mut successors: Vec<Option<PathBuf>>) {
 #[test]
 fn a_member_that_is_killed_ahead_of_its_wal_starts_without_a_repair() {
     needs::require!(Slow);
-    with_own_cluster(kill_ahead("redb", vec![None]));
+    rig::run(kill_ahead("redb", vec![None]));
 }
 
 #[test]
 fn etcd_starts_on_the_directory_of_a_member_that_was_ahead_of_its_wal() {
     let Some(etcd) = etcd("3.7.5") else { return };
-    with_own_cluster(kill_ahead("bbolt", vec![Some(etcd)]));
+    rig::run(kill_ahead("bbolt", vec![Some(etcd)]));
 }

@@ -4,7 +4,7 @@
 use super::rollback::c_records_progress;
 use super::*;
 use crate::kit::process::files;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 
 const BUMP: &str = "--force-new-cluster-bump-amount=1000000000";
 
@@ -44,7 +44,7 @@ async fn continues_from(cluster: &Cluster, source: Node) {
 #[test]
 fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = put_back().await;
         // Unless C answers them, A and B elect a leader, and their logs no longer end as the copies
         // did.
@@ -84,7 +84,7 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
 #[test]
 fn only_the_named_copy_raises_the_revision_and_a_forgotten_one_follows() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = put_back().await;
         let from = cluster.members[A].name.clone();
         for node in [A, B] {
@@ -113,7 +113,7 @@ fn only_the_named_copy_raises_the_revision_and_a_forgotten_one_follows() {
 #[test]
 fn newer_copies_wait_for_the_named_one_that_starts_last() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = put_back().await;
         for node in [C, A, B] {
             accept(&cluster, node, A).unwrap();
@@ -131,7 +131,7 @@ fn newer_copies_wait_for_the_named_one_that_starts_last() {
 #[test]
 fn the_operator_can_name_another_copy_until_a_member_starts() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = put_back().await;
         let shown = utl(&cluster.members[A], &["accept-rollback"]);
         for (node, from) in [(B, B), (A, A), (A, A), (A, B), (C, B)] {
@@ -148,7 +148,7 @@ fn the_operator_can_name_another_copy_until_a_member_starts() {
 #[test]
 fn no_checksum_finding_is_cleared() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = put_back().await;
         let mark = cluster.members[A].data.join("member/damaged.wal");
         std::fs::write(&mark, "a CRC does not match").unwrap();

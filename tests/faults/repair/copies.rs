@@ -14,8 +14,9 @@ use super::{
 use crate::compatibility::v2::member::Call;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::process::wait_for;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::scenario::metric;
 
 fn local(port: u16) -> SocketAddr {
     ([127, 0, 0, 1], port).into()
@@ -24,7 +25,7 @@ fn local(port: u16) -> SocketAddr {
 #[test]
 fn a_copy_goes_only_to_a_listed_member_that_asks_for_it_at_its_registered_url() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         let header = cluster.client(B).status().await.unwrap().header.unwrap();
         let (ours, b) = (header.cluster_id, header.member_id);
@@ -52,7 +53,7 @@ fn a_copy_goes_only_to_a_listed_member_that_asks_for_it_at_its_registered_url() 
 #[test]
 fn authentication_stays_on_through_repairs_over_mutual_tls() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let mut cluster = filled(3, deck.options()).await;
         let root = shows(&deck.ca, &deck.write(&deck.signer.issue(&Leaf::client("root")), "root"));
@@ -95,7 +96,7 @@ fn authentication_stays_on_through_repairs_over_mutual_tls() {
 #[test]
 fn keys_of_the_v2_api_survive() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb").with(&["--enable-v2"])).await;
         let ports = cluster.client_ports();
         let ask = |node: usize, call: &Call| {
@@ -119,7 +120,7 @@ fn keys_of_the_v2_api_survive() {
 #[test]
 fn either_of_two_disks_may_be_lost() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster =
             filled(3, direct("bbolt").with(&["--wal-dir=ssd", "--snapshot-count=10"])).await;
         let wal = cluster.members[B].dir.join("ssd");
@@ -141,7 +142,7 @@ fn either_of_two_disks_may_be_lost() {
 #[test]
 fn the_engine_memory_starts_from_its_copy_again_and_again() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("memory")).await;
         restart_with(&mut cluster, B, flip_entry).await;
         is_repaired(&mut cluster, B, 1).await;
@@ -158,7 +159,7 @@ fn the_engine_memory_starts_from_its_copy_again_and_again() {
 fn a_repair_survives_kills() {
     needs::require!(Slow);
     const FETCHING: &str = "fetching a copy from a peer";
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         let (id, dir) = (cluster.id(B).await, cluster.members[B].data.join("member"));
         // A step shows in the log or as a file.

@@ -11,7 +11,7 @@ use quorate_storage::disk::{OsDisk, mounts};
 use super::rollback::c_records_progress;
 use super::*;
 use crate::kit::process::files;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 use crate::kit::tmpfs::Tmpfs;
 
 const MOVED: &str = "no longer leads to the directory that this member has open";
@@ -26,7 +26,7 @@ fn mount(member: &Member, volume: &Path) {
 #[test]
 fn late_mounts_on_one_member_after_the_other_lose_no_write() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let (volume, bare) = (Path::new("volume"), Path::new("bare"));
         let mut cluster = Cluster::prepare(Program::Quorate, 3, direct("redb"));
         cluster.members.iter().for_each(|member| mount(member, volume));
@@ -56,7 +56,7 @@ fn late_mounts_on_one_member_after_the_other_lose_no_write() {
 #[test]
 fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let volume = tempfile::tempdir_in(needs::disk()).unwrap();
         let bare = Path::new("bare");
         if mounts(&OsDisk, volume.path(), volume.path()).unwrap().data == Mount::Volume {
@@ -92,7 +92,7 @@ fn a_member_waits_for_its_volume_unless_a_flag_overrides_that() {
 #[test]
 fn without_the_repair_of_empty_directories_damage_is_still_repaired() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         cluster.members[B].env.push(("QUORATE_AUTO_REPAIR_EMPTY", "false".into()));
         restart_with(&mut cluster, B, faults::flip_entry).await;

@@ -13,8 +13,8 @@ use super::{
 use crate::kit::rig::cluster::{Cluster, Initial, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 use crate::kit::tmpfs::Tmpfs;
 
 /// Runs the command in `said` that begins with `start`, against member A. Returns its output.
@@ -55,7 +55,7 @@ pub async fn replace_as_told(cluster: &mut Cluster, node: Node, said: &str) {
 #[test]
 fn the_only_member_is_restored_from_a_backup() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(1, direct("lmdb")).await;
         let backup = cluster.path().join("BACKUP");
         ctl(&cluster.members[A], &["snapshot", "save", backup.to_str().unwrap()]).unwrap();
@@ -76,7 +76,7 @@ fn the_only_member_is_restored_from_a_backup() {
 fn without_auto_repair_a_member_stays_out_until_it_is_allowed_or_replaced() {
     needs::require!(Slow);
     const DISABLED: &str = "--auto-repair is false";
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb").with(&["--auto-repair=false"])).await;
         restart_with(&mut cluster, B, flip_value).await;
         gives_up(&mut cluster, B, DISABLED).await;
@@ -94,7 +94,7 @@ fn without_auto_repair_a_member_stays_out_until_it_is_allowed_or_replaced() {
 #[test]
 fn two_damaged_wals_of_three_need_an_operator() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         for node in [B, C] {
             cluster.wait_synced(node).await;
@@ -123,7 +123,7 @@ fn two_damaged_wals_of_three_need_an_operator() {
 #[test]
 fn a_forced_member_takes_no_copy_from_its_old_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         [B, C].into_iter().for_each(|node| cluster.kill(node));
         cluster.members[A].args.push("--force-new-cluster".to_owned());
@@ -143,7 +143,7 @@ fn a_forced_member_takes_no_copy_from_its_old_cluster() {
 #[test]
 fn wiped_members_found_no_empty_cluster_after_a_peer_has_told_them() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         [B, C].into_iter().for_each(|node| cluster.kill(node));
         for node in [B, C] {
@@ -160,7 +160,7 @@ fn wiped_members_found_no_empty_cluster_after_a_peer_has_told_them() {
 #[test]
 fn the_mark_of_an_empty_directory_spoils_no_remedy() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         cluster.wait_synced(C).await;
         [B, C].into_iter().for_each(|node| cluster.kill(node));
@@ -194,7 +194,7 @@ fn the_mark_of_an_empty_directory_spoils_no_remedy() {
 #[test]
 fn two_damaged_engines_copy_from_the_third() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         for node in [B, C] {
             cluster.terminate(node).await;
@@ -210,7 +210,7 @@ fn two_damaged_engines_copy_from_the_third() {
 #[test]
 fn a_wal_is_repaired_while_one_of_five_is_away_but_not_two() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(5, direct("redb")).await;
         cluster.wait_synced(B).await;
         [B, 3, 4].into_iter().for_each(|node| cluster.kill(node));
@@ -232,7 +232,7 @@ async fn beside(a: Program, c: Program) -> Cluster {
 #[test]
 fn among_members_of_etcd_it_has_to_be_replaced() {
     needs::require!(Slow, Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = beside(Program::Etcd, Program::Etcd).await;
         restart_with(&mut cluster, B, flip_value).await;
         let said = gives_up(&mut cluster, B, "run etcd or an older Quorate").await;
@@ -244,7 +244,7 @@ fn among_members_of_etcd_it_has_to_be_replaced() {
 #[test]
 fn one_peer_of_quorate_is_enough_under_a_leader_of_etcd() {
     needs::require!(Slow, Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = beside(Program::Etcd, Program::Quorate).await;
         for (before, fault) in [flip_entry, flip_value, wipe].into_iter().enumerate() {
             cluster.let_lead(A).await;
@@ -258,7 +258,7 @@ fn one_peer_of_quorate_is_enough_under_a_leader_of_etcd() {
 fn a_full_disk_is_no_damage_and_a_repair_needs_space() {
     needs::require!(Slow);
     for engine in ENGINES {
-        with_own_cluster(async {
+        rig::run(async {
             let place = tempfile::tempdir().unwrap();
             let Some(_disk) = Tmpfs::mount(place.path(), 300) else { return };
             let mut cluster = Cluster::prepare(Program::Quorate, 3, direct(engine));
@@ -301,7 +301,7 @@ fn a_full_disk_is_no_damage_and_a_repair_needs_space() {
 #[test]
 fn repairs_in_a_row_end_and_only_the_last_damaged_files_are_kept() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("lmdb")).await;
         let dir = cluster.members[B].data.join("member");
         for round in 1..=3 {

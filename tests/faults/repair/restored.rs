@@ -9,7 +9,7 @@ use quorate_storage::lineage_file::LineageFile;
 
 use super::wiped::{changeable, grow};
 use super::*;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 
 const REFUSED: &str = "refused raft messages of a peer";
 
@@ -66,7 +66,7 @@ async fn serves_the_backup(cluster: &Cluster, node: Node) {
 #[test]
 fn a_member_that_is_restored_alone_outlasts_its_former_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(1).await;
         grow(&mut cluster, false).await;
         grow(&mut cluster, false).await;
@@ -100,7 +100,7 @@ fn a_member_that_is_restored_alone_outlasts_its_former_cluster() {
 #[test]
 fn a_restored_majority_serves_beside_a_former_member_and_beside_another_restore() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         let backup = disaster(&mut cluster).await;
         cluster.run(C);
@@ -131,7 +131,7 @@ fn a_restored_majority_serves_beside_a_former_member_and_beside_another_restore(
 #[test]
 fn a_restored_member_is_refused_on_its_old_directory() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, direct("redb")).await;
         let backup = disaster(&mut cluster).await;
         // As in a directory of etcd.
@@ -164,7 +164,7 @@ fn a_restored_member_is_refused_on_its_old_directory() {
 fn etcd_is_refused_as_a_former_member_and_admitted_as_a_restored_one() {
     needs::require!(Slow);
     let Some(etcd) = crate::kit::peers::followed() else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster =
             Cluster::prepare(Program::Quorate, 3, Options { is_direct: true, ..Options::stock() });
         cluster.members[C].binary = Some(etcd.join("etcd"));

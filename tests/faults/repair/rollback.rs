@@ -12,7 +12,7 @@ use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::*;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 
 const RECORDED: &str = "has recorded that this member applied";
 
@@ -90,7 +90,7 @@ pub fn none_is_damaged(cluster: &Cluster) {
 #[test]
 fn the_copy_of_a_stopped_member_elects_no_leader() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
         // B reports only synced entries, here to the last exchange of C.
@@ -103,7 +103,7 @@ fn the_copy_of_a_stopped_member_elects_no_leader() {
 #[test]
 fn the_copy_of_a_running_member_elects_no_leader() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three("redb").await;
         // A copy with only the founding entries would be that of a member that has never run.
         cluster.wait_synced(B).await;
@@ -120,7 +120,7 @@ fn the_copy_of_a_running_member_elects_no_leader() {
 #[test]
 fn the_repair_of_an_engine_does_not_hide_a_rollback() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
         faults::zero(&copy.join("member/engine-redb/data.redb"), 0);
@@ -133,7 +133,7 @@ fn the_repair_of_an_engine_does_not_hide_a_rollback() {
 #[test]
 fn a_ledger_ahead_of_the_wal_is_a_finding_and_stays() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, options("redb")).await;
         let copy = copy_stopped(&mut cluster, C).await;
         // C's ledger names only what its WAL has, and that has to be more than the copy has.
@@ -154,7 +154,7 @@ fn a_ledger_ahead_of_the_wal_is_a_finding_and_stays() {
 #[test]
 fn a_new_cluster_can_be_forced_from_an_old_copy_while_peers_with_ledgers_run() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
         c_records_progress(&cluster, B).await;
@@ -172,7 +172,7 @@ fn a_new_cluster_can_be_forced_from_an_old_copy_while_peers_with_ledgers_run() {
 #[test]
 fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = filled(3, options("memory")).await;
         for refounded in [false, true] {
             c_records_progress(&cluster, B).await;
@@ -192,7 +192,7 @@ fn neither_a_crash_nor_a_new_cluster_with_the_same_ids_is_a_rollback() {
 #[test]
 fn a_member_without_fsync_reports_nothing() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let own_args = vec![vec![], vec!["--unsafe-no-fsync".to_owned()], vec![]];
         let options = Options { own_args, ..options("redb") };
         let mut cluster = Cluster::start(Program::Quorate, 3, options).await;
@@ -205,7 +205,7 @@ fn a_member_without_fsync_reports_nothing() {
 #[test]
 fn a_heartbeat_of_etcd_shows_a_rollback_without_a_ledger() {
     needs::require!(Slow, Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let own_programs = vec![Program::Etcd, Program::Quorate, Program::Quorate];
         let no_reports = vec!["--unsafe-no-fsync".to_owned()];
         let own_args = vec![vec![], no_reports, vec![]];
@@ -230,7 +230,7 @@ fn a_heartbeat_of_etcd_shows_a_rollback_without_a_ledger() {
 #[test]
 fn a_post_with_a_report_shows_a_rollback_only_to_its_receiver() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = three("redb").await;
         let copy = copy_stopped(&mut cluster, B).await;
         // The POST comes from the leader, which may be either peer.

@@ -5,7 +5,7 @@ use std::fs;
 
 use super::*;
 use crate::kit::process::{self, Daemon, Setup, runtime};
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig;
 
 const FOUND: &str = "scrub found damage";
 const FINISHED: &str = "finished scrub";
@@ -127,7 +127,7 @@ fn a_single_member_that_cannot_repair_its_wal_goes_on_and_says_so() {
 #[test]
 fn a_follower_repairs_its_wal_locally_or_with_the_engine_memory_from_a_peer() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for (engine, line, copies) in
             [("redb", "repaired damaged files locally", 0), ("memory", REPAIRED, 1)]
         {
@@ -158,7 +158,7 @@ fn snapshots_purges_and_replaced_engines_are_no_damage() {
         "--snapshot-catchup-entries=2",
         "--max-snapshots=1",
     ];
-    with_own_cluster(async {
+    rig::run(async {
         for engine in engine_built_in::ALL {
             let mut cluster = filled(3, options(engine.name()).with(&flags)).await;
             cluster.terminate(B).await;

@@ -5,9 +5,10 @@ use std::path::Path;
 
 use super::faults::{files_in, flip_value};
 use super::{A, B, C, all_agree, ctl, direct, fill, gives_up, is_repaired, restart_with};
+use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::{self, with_own_cluster};
+use crate::kit::scenario::{self};
 use crate::kit::tmpfs::Tmpfs;
 
 const STREAMING: &str = "streaming a snapshot, because";
@@ -20,7 +21,7 @@ fn used_mib(dir: &Path) -> u64 {
 #[test]
 fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let place = tempfile::tempdir().unwrap();
         let Some(disk) = Tmpfs::mount(place.path(), 120) else { return };
         let flags = ["--wal-dir=wal", "--snapshot-count=10", "--snapshot-catchup-entries=5"];
@@ -66,7 +67,7 @@ fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
 #[test]
 fn a_second_repair_takes_the_room_of_the_files_that_the_first_set_aside() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let place = tempfile::tempdir().unwrap();
         let Some(disk) = Tmpfs::mount(place.path(), 120) else { return };
         let mut cluster =

@@ -17,7 +17,6 @@ use super::{B, DAMAGED, KEYS, REPAIRED, all_agree, ctl, read_keys};
 use crate::kit::deadlines::ATTEMPT;
 use crate::kit::rig::cluster::{Cluster, Initial, Member};
 use crate::kit::rig::{self, TIMEOUT, wait_for};
-use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::{op, span};
 
 pub const ENGINES: [&str; 4] = ["redb", "lmdb", "fjall", "bbolt"];
@@ -224,7 +223,7 @@ async fn column<R: Row>(engine: &'static str, rows: &[R]) -> Vec<String> {
 
 /// Runs the engines side by side. A cell that fails does not keep the others from running.
 pub fn run<R: Row>(rows: &[R]) {
-    let columns = with_own_cluster(async {
+    let columns = rig::run(async {
         std::thread::scope(|scope| {
             let start = |engine: &'static str| {
                 let thread = std::thread::Builder::new().name(engine.to_owned());

@@ -7,15 +7,15 @@ use super::{
 };
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::Options;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::metric;
 
 #[test]
 #[ignore = "a long run, with the program of release 0.2.0 in UPGRADE_FROM"]
 fn a_rolling_upgrade_under_load_ends_with_members_that_repair_themselves() {
     let old = std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program");
     for engine in ENGINES {
-        with_own_cluster(async {
+        rig::run(async {
             let options = Options { binary: Some(old.clone().into()), ..direct(engine) };
             let mut cluster =
                 filled(3, options.with(&["--snapshot-count=200", "--snapshot-catchup-entries=20"]))
@@ -59,7 +59,7 @@ fn a_rolling_upgrade_under_load_ends_with_members_that_repair_themselves() {
 fn members_of_both_releases_are_repaired_during_a_rolling_upgrade_under_load() {
     let old = std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program");
     for engine in ENGINES {
-        with_own_cluster(async {
+        rig::run(async {
             let options = Options { binary: Some(old.clone().into()), ..direct(engine) };
             let mut cluster =
                 filled(3, options.with(&["--snapshot-count=200", "--scrub-interval=2s"])).await;

@@ -7,8 +7,7 @@ use super::{
 };
 use crate::kit::rig::cluster::{Cluster, Initial};
 use crate::kit::rig::net::Node;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 pub async fn changeable(members: usize) -> Cluster {
     filled(members, direct("redb").with(&["--strict-reconfig-check=false"])).await
@@ -61,7 +60,7 @@ async fn comes_back(cluster: &mut Cluster, node: Node) {
 #[test]
 fn with_a_stale_initial_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(3).await;
         grow(&mut cluster, false).await;
         remove(&mut cluster, C).await;
@@ -72,7 +71,7 @@ fn with_a_stale_initial_cluster() {
 #[test]
 fn after_a_replacement_under_a_new_id() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(3).await;
         remove(&mut cluster, B).await;
         wipe(&cluster.members[B]);
@@ -85,7 +84,7 @@ fn after_a_replacement_under_a_new_id() {
 #[test]
 fn as_the_first_member_of_a_grown_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(1).await;
         grow(&mut cluster, false).await;
         grow(&mut cluster, false).await;
@@ -99,7 +98,7 @@ fn as_the_first_member_of_a_grown_cluster() {
 #[test]
 fn as_the_first_member_that_has_founded_the_cluster_again_while_the_others_were_down() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(1).await;
         grow(&mut cluster, false).await;
         grow(&mut cluster, false).await;
@@ -129,7 +128,7 @@ async fn upgraded_by_kubeadm() -> Cluster {
 #[test]
 fn as_a_lone_founder_with_new_ids() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = upgraded_by_kubeadm().await;
         cluster.members[B].args.push("--auto-repair-empty=false".to_owned());
         cluster.heal();
@@ -143,7 +142,7 @@ fn as_a_lone_founder_with_new_ids() {
 #[test]
 fn as_a_member_that_may_not_found_a_cluster() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = upgraded_by_kubeadm().await;
         cluster.members[B].args.push("--allow-new-cluster=false".to_owned());
         cluster.run(B);
@@ -159,7 +158,7 @@ fn as_a_member_that_may_not_found_a_cluster() {
 #[test]
 fn but_not_over_writes_that_it_has_acknowledged_alone() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         const CONTESTED: &str = "start it once with --force-new-cluster";
         let mut cluster = upgraded_by_kubeadm().await;
         cluster.run(B);
@@ -187,7 +186,7 @@ fn but_not_over_writes_that_it_has_acknowledged_alone() {
 #[test]
 fn before_its_peers_are_up() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(3).await;
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         wipe(&cluster.members[B]);
@@ -200,7 +199,7 @@ fn before_its_peers_are_up() {
 #[test]
 fn a_learner_stays_a_learner() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(1).await;
         let learner = grow(&mut cluster, true).await;
         let id = cluster.id(learner).await;
@@ -218,7 +217,7 @@ fn a_learner_stays_a_learner() {
 #[test]
 fn a_removed_member_gets_no_copy() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(3).await;
         remove(&mut cluster, B).await;
         flip_value(&cluster.members[B]);
@@ -240,7 +239,7 @@ fn a_removed_member_gets_no_copy() {
 #[test]
 fn a_member_that_restarts_itself_forces_no_new_cluster_again() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = changeable(1).await;
         cluster.members[A]
             .args

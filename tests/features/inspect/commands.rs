@@ -7,8 +7,8 @@ use quorate_inspect::{Inspector, times};
 use super::{User, both, numbered, start};
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{page, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::page;
 
 /// Removes the column of times, which only Quorate has.
 fn timeless(history: &str) -> String {
@@ -92,7 +92,7 @@ async fn check_texts(user: &User) {
 #[test]
 fn quorate_and_etcd_give_the_same_harmless_text() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             check_texts(&user).await;
@@ -114,7 +114,7 @@ fn quorate_and_etcd_give_the_same_harmless_text() {
 #[test]
 fn a_release_that_reports_progress_early_gives_the_whole_history() {
     needs::require!(Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Etcd, Options::default()).await;
         check_texts(&User::of(&cluster)).await;
     });
@@ -122,7 +122,7 @@ fn a_release_that_reports_progress_early_gives_the_whole_history() {
 
 #[test]
 fn wrong_arguments_are_named() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let long = format!("ls --search {}", "x".repeat(5000));
@@ -156,7 +156,7 @@ fn wrong_arguments_are_named() {
 
 #[test]
 fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         // A transaction counts for its first key.
@@ -178,7 +178,7 @@ fn sizes_and_searches_run_in_the_member_and_are_charged_to_their_prefix() {
 
 #[test]
 fn a_time_stands_for_a_revision_where_the_server_knows_it() {
-    with_own_cluster(async {
+    rig::run(async {
         let now = || SystemTime::now().duration_since(UNIX_EPOCH).unwrap().as_millis() as i64;
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
@@ -224,7 +224,7 @@ fn a_time_stands_for_a_revision_where_the_server_knows_it() {
 
 #[test]
 fn a_bare_du_looks_behind_the_leading_slash() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         user.put_all(&["/a/x/1", "/b/1", "c/x/1"].map(|key| (key.into(), "".into())), 128).await;

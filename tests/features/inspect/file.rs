@@ -5,8 +5,8 @@ use std::fs;
 use bytes::Bytes;
 
 use super::{User, both};
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
-use crate::kit::scenario::with_own_cluster;
 
 /// `EXPORT_KEYS` is the number of small keys, a multiple of 125.
 #[test]
@@ -15,7 +15,7 @@ fn many_binary_keys_come_back_with_equal_bytes() {
     // These come first, and make the plan move all later values to its temporary file.
     const LARGE: usize = 9;
     let keys = std::env::var("EXPORT_KEYS").map_or(15_000, |it| it.parse().unwrap()) + LARGE as u32;
-    with_own_cluster(async {
+    rig::run(async {
         let mut random = fastrand::Rng::with_seed(1);
         let mut noise = |most| Vec::from_iter((0..random.usize(..most)).map(|_| random.u8(..)));
         let mut pairs: Vec<(Bytes, Bytes)> = (0..keys)
@@ -49,7 +49,7 @@ fn many_binary_keys_come_back_with_equal_bytes() {
 
 #[test]
 fn an_import_checks_the_whole_file_moves_a_prefix_and_attaches_no_lease() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             user.put(b"a/1", b"\xff").await;
@@ -71,7 +71,7 @@ fn an_import_checks_the_whole_file_moves_a_prefix_and_attaches_no_lease() {
 
 #[test]
 fn a_prefix_becomes_equal_to_a_file_within_the_guards() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             for key in ["a/gone", "a/kept", "a/old", "ab"] {
@@ -118,7 +118,7 @@ fn a_prefix_becomes_equal_to_a_file_within_the_guards() {
 
 #[test]
 fn changes_since_an_export_are_conflicts_on_its_own_cluster() {
-    with_own_cluster(async {
+    rig::run(async {
         let clusters = both(Options::default()).await;
         let formats =
             clusters.iter().flat_map(|it| ["jsonl", "yaml", "json"].map(|format| (it, format)));

@@ -13,9 +13,9 @@ use quorate_proto::etcdserverpb as pb;
 
 use super::{User, both, numbered, start};
 use crate::features::proxy::Front;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 /// Few letters, so that keys share prefixes. They are the edges of ranges.
 fn word(random: &mut fastrand::Rng, lengths: std::ops::Range<usize>) -> Bytes {
@@ -222,7 +222,7 @@ async fn check_random_store(user: &User) {
 #[test]
 fn results_equal_those_of_plain_ranges() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             check_random_store(&User::of(&cluster)).await;
         }
@@ -232,7 +232,7 @@ fn results_equal_those_of_plain_ranges() {
 #[test]
 fn a_namespace_of_the_proxy_hides_all_other_keys() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port);
         let plain = Front::start(&["grpc-proxy", "start", &endpoints]).await;
@@ -256,7 +256,7 @@ fn a_namespace_of_the_proxy_hides_all_other_keys() {
 #[test]
 fn scans_go_on_over_slices_and_pages() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in
             both(Options::default().with(&["--max-txn-ops=2000", "--unsafe-no-fsync"])).await
         {

@@ -10,9 +10,9 @@ use super::{User, both, numbered, start};
 use crate::kit::Process;
 use crate::kit::deadlines::ATTEMPT;
 use crate::kit::deck::Deck;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 /// A revert that waits for its answer.
 struct Asking(Process);
@@ -47,7 +47,7 @@ impl Asking {
 #[test]
 fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {
             let root = User::with_certificate(&cluster, &deck, "root");
@@ -86,7 +86,7 @@ fn ten_thousand_deleted_keys_are_back_by_one_command_with_tls_and_users() {
 
 #[test]
 fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             let lease = user.ok("lease grant 600").split(' ').nth(1).unwrap().to_owned();
@@ -134,7 +134,7 @@ fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
 
 #[test]
 fn batches_shrink_to_the_limits_of_the_server() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in
             both(Options::default().with(&["--max-txn-ops=5", "--max-request-bytes=30000"])).await
         {
@@ -156,7 +156,7 @@ fn batches_shrink_to_the_limits_of_the_server() {
 
 #[test]
 fn pages_and_batches_shrink_to_the_limits_of_the_command() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let (user, pairs) = (User::of(&cluster), numbered("k", 40, 1000));
             user.put(b"large", &[0; 6000]).await;
@@ -180,7 +180,7 @@ fn pages_and_batches_shrink_to_the_limits_of_the_command() {
 #[test]
 fn a_revert_that_ends_early_tells_exactly_what_is_written() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Program::Quorate, Options::default()).await;
         let (user, pairs) = (User::of(&cluster), numbered("k", 500, 1));
         let revision = user.put_all(&pairs, 128).await;
@@ -228,7 +228,7 @@ fn a_revert_that_ends_early_tells_exactly_what_is_written() {
 
 #[test]
 fn a_backup_brings_compacted_keys_back_also_into_another_cluster() {
-    with_own_cluster(async {
+    rig::run(async {
         let [store, scratch] = [(); 2].map(|()| tempfile::tempdir().unwrap());
         let url = format!("file://{}", store.path().display());
         let options = Options::default().with(&[&format!("--backup-to={url}")]);

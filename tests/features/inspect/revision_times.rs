@@ -11,9 +11,9 @@ use quorate_proto::quoratepb::RevisionTimesRequest;
 use super::{User, both, start};
 use crate::features::proxy::Front;
 use crate::kit::process::{Setup, copy_dir};
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 async fn time_of(user: &User, revision: i64) -> Result<i64, Unknown> {
     Inspector::new(user.client.clone()).times_of(&[revision]).await.unwrap()[0]
@@ -40,7 +40,7 @@ async fn timed_put(user: &User) -> (i64, i64) {
 
 #[test]
 fn times_pass_the_proxy_and_etcd_says_that_it_has_none() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let endpoints = format!("--endpoints=127.0.0.1:{}", cluster.members[0].client_port);
             let front = Front::start(&["grpc-proxy", "start", &endpoints, "--namespace=n/"]).await;
@@ -64,7 +64,7 @@ fn times_pass_the_proxy_and_etcd_says_that_it_has_none() {
 
 #[test]
 fn a_call_is_bounded_and_needs_a_user() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default().with(&["--bcrypt-cost=4"])).await;
         let user = User::of(&cluster);
         let refusal = async |count| {
@@ -81,7 +81,7 @@ fn a_call_is_bounded_and_needs_a_user() {
 #[test]
 fn times_survive_a_restart_but_neither_damage_nor_a_rollback() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let setup = Setup::new(&[]);
         let user = || User::at(setup.client.port());
         let (file, old) =
@@ -110,7 +110,7 @@ fn times_survive_a_restart_but_neither_damage_nor_a_rollback() {
 
 #[test]
 fn a_member_has_no_times_for_what_it_has_caught_up_on() {
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let (leader, follower) = (cluster.leader().await, cluster.follower().await);
         let ports = cluster.client_ports();

@@ -4,14 +4,14 @@ use bytes::Bytes;
 use quorate_inspect::{Change, Inspector, PlanOptions, UndoRequest};
 
 use super::{User, both, numbered, start};
+use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 #[test]
 fn a_plan_has_the_keys_of_its_revisions_and_tells_which_have_changed_since() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let (user, mut random) = (User::of(&cluster), fastrand::Rng::with_seed(1));
             let all = numbered("k", 300, 0);
@@ -56,7 +56,7 @@ fn a_plan_has_the_keys_of_its_revisions_and_tells_which_have_changed_since() {
 
 #[test]
 fn later_writes_stay_unless_they_are_chosen() {
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             for (keys, value) in [(["/a", "b", "z"], "old"), (["/a", "n", "z"], "bad")] {
@@ -86,7 +86,7 @@ fn later_writes_stay_unless_they_are_chosen() {
 #[test]
 fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
             let leases = ["a", "b", "c"].map(|key| user.put_leased(key));
@@ -118,7 +118,7 @@ fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
 
 #[test]
 fn the_question_shows_an_overwrite_first_and_around_its_difference() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let config = |limit| format!("{} max_connections: {limit}", "x".repeat(2000));
@@ -148,7 +148,7 @@ fn the_question_shows_an_overwrite_first_and_around_its_difference() {
 #[test]
 fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Quorate, Options::default()).await;
         let user = User::of(&cluster);
         let [plain, marked] = ["null", "\"t\""].map(|mark| {
@@ -187,7 +187,7 @@ fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
 #[test]
 fn a_release_that_reports_progress_early_gets_a_whole_undo() {
     needs::require!(Etcd34);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Program::Etcd, Options::default()).await;
         let (user, pairs) = (User::of(&cluster), numbered("k", 300, 0));
         let before = user.put_all(&pairs, 128).await;

@@ -6,8 +6,8 @@ use quorate_proto::quoratepb as pb;
 
 use super::{User, both};
 use crate::kit::deck::Deck;
+use crate::kit::rig;
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 /// The calls themselves refuse, whatever a client makes of its scope.
 async fn check_calls_refuse(user: &User, code: u32) {
@@ -29,7 +29,7 @@ async fn check_calls_refuse(user: &User, code: u32) {
 #[test]
 fn a_user_gets_the_part_that_their_roles_allow() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         for cluster in both(deck.options().with(&["--bcrypt-cost=4"])).await {
             let [root, alice, bob] =

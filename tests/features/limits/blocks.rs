@@ -13,8 +13,7 @@ use crate::compatibility::gateway::http::{Open, post, request, send};
 use crate::kit::login::Session;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 use crate::kit::server::{Kind, Member, get, kv, said};
 
 const BLOCK: &str = "limit add --name stop --address 127.0.0.1 --block --force --for";
@@ -158,7 +157,7 @@ async fn a_blocked_client_that_waits_for_a_lock_gets_it_in_its_turn() {
 #[test]
 fn a_block_needs_no_quorum_and_no_space_survives_a_kill_and_ends_on_time() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = Cluster::start(
             Program::Quorate,
             3,

@@ -11,8 +11,7 @@ use crate::kit::apiserver::{ApiServer, version};
 use crate::kit::deck::Deck;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 const REPORTS: &str = "/apis/example.com/v1/reports";
 const PODS: &str = "/api/v1/namespaces/test/pods";
@@ -68,7 +67,7 @@ async fn wait_counted(cluster: &Cluster, deck: &Deck, reports: usize) {
 #[test]
 fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
     needs::require!(KubeApiserver);
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let Options { args, secure, .. } = deck.options();
         let options = Options { args, secure, is_direct: true, ..Options::default() }.with(&[

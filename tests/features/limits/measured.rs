@@ -5,9 +5,9 @@
 use futures_util::future::join_all;
 
 use super::{Rules, assert_refused};
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 use crate::kit::server::said;
 
 #[test]
@@ -15,7 +15,7 @@ use crate::kit::server::said;
 fn the_overshoot_of_a_byte_limit_under_a_flood_through_three_members() {
     const LIMIT: usize = 64 << 20;
     for value_bytes in [4 << 10, 64 << 10, 1 << 20] {
-        with_own_cluster(async {
+        rig::run(async {
             let rules = Rules::new(&format!("- {{name: flood, prefix: /f/, max-bytes: {LIMIT}}}"));
             let options = Options { is_direct: true, ..Options::default() }.with(&[&rules.flag()]);
             let cluster = Cluster::start(Program::Quorate, 3, options).await;

@@ -18,8 +18,8 @@ use crate::kit::login::Session;
 use crate::kit::peers;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::{fill, metric, put_expiring, with_own_cluster};
+use crate::kit::rig::{self, wait_for};
+use crate::kit::scenario::{fill, metric, put_expiring};
 use crate::kit::server::{Member, kv, op, said, span};
 
 /// Returns what the member has counted for each name under its first rule.
@@ -125,7 +125,7 @@ async fn assert_counted(cluster: &Cluster, step: &str) {
 #[test]
 fn the_counted_bytes_equal_a_scan_after_expiry_compaction_snapshot_and_restart() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let rules = Rules::new("- {name: all, prefix: /r/, each: directory, max-bytes: 25%}");
         let flags = [&*rules.flag(), "--snapshot-count=100", "--snapshot-catchup-entries=20"];
         let mut cluster =
@@ -181,7 +181,7 @@ fn the_counted_bytes_equal_a_scan_after_expiry_compaction_snapshot_and_restart()
 fn members_with_different_rules_and_an_etcd_have_equal_hashes() {
     needs::require!(Slow);
     let Some(etcd) = peers::followed() else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let few = Rules::new("- {name: few, prefix: /a/, max-keys: 5}");
         let small = Rules::new("- {name: small, prefix: /b/, max-bytes: 200}");
         let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());

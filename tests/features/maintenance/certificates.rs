@@ -8,14 +8,15 @@ use pki::{Authority, Leaf};
 use super::{Ctl, wait_proved, with_peer_tls};
 use crate::features::migration::doctor::{doctor, wait_for_problem};
 use crate::kit::deck::Deck;
-use crate::kit::scenario::{metric, with_own_cluster};
+use crate::kit::rig;
+use crate::kit::scenario::metric;
 
 const YEAR: Duration = Duration::from_secs(365 * 86_400);
 
 #[test]
 fn a_member_that_a_rotation_has_left_out_forbids_every_stop() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let (deck, new) = (Deck::new(), Authority::lasting("new root", YEAR));
         let cluster = with_peer_tls(&deck, None, 3).await;
         let ports = cluster.client_ports();

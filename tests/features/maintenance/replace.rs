@@ -5,8 +5,7 @@ use crate::features::migration::{ctl, etcd, start};
 use crate::kit::record::Recorder;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// Replaces m0 by m3.
 fn replace(cluster: &Cluster, flags: &[&str]) -> Ctl {
@@ -51,7 +50,7 @@ async fn assert_replaced(cluster: &Cluster, recorder: Recorder) {
 #[test]
 fn the_leader_is_replaced_although_the_command_is_killed_after_each_step() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(None, 3, &[]).await;
         let recorder = Recorder::start(&cluster, &[1, 2], light_load());
         cluster.let_lead(0).await;
@@ -80,7 +79,7 @@ fn the_leader_is_replaced_although_the_command_is_killed_after_each_step() {
 fn a_lost_member_of_etcd_is_removed_first() {
     needs::require!(Slow);
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 3, &[]).await;
         let recorder = Recorder::start(&cluster, &[1, 2], light_load());
         cluster.let_lead(1).await;

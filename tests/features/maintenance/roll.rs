@@ -9,10 +9,10 @@ use super::{BRIEF, Ctl, light_load, with_peer_tls};
 use crate::features::migration::{enable_auth, etcd, must, start};
 use crate::kit::deck::Deck;
 use crate::kit::record::Recorder;
-use crate::kit::rig::TIMEOUT;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::scenario::{others, wait_writable, with_own_cluster};
+use crate::kit::rig::{self, TIMEOUT};
+use crate::kit::scenario::{others, wait_writable};
 
 /// Returns the ended command, and the members in the order of their turns.
 async fn roll(
@@ -71,19 +71,19 @@ async fn there_and_back(release: &str, size: usize) {
 
 #[test]
 fn three_members_move_from_etcd_3_5_and_back_under_writes() {
-    with_own_cluster(there_and_back("3.5.18", 3));
+    rig::run(there_and_back("3.5.18", 3));
 }
 
 #[test]
 #[ignore = "a long run"]
 fn five_members_move_from_etcd_3_7_and_back_under_writes() {
-    with_own_cluster(there_and_back("3.7.5", 5));
+    rig::run(there_and_back("3.7.5", 5));
 }
 
 #[test]
 fn it_stops_at_a_member_that_cannot_be_dialled_while_the_cluster_serves() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let mut cluster = with_peer_tls(&deck, Some(&etcd), 3).await;
         let (ctl, turns) = roll(&mut cluster, &[BRIEF, "--wait=10s"], async |cluster, node| {
@@ -101,7 +101,7 @@ fn it_stops_at_a_member_that_cannot_be_dialled_while_the_cluster_serves() {
 #[test]
 fn it_stops_at_the_first_failure_and_goes_on_from_there() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(None, 3, &[]).await;
         super::wait_proved(&cluster).await;
         cluster.let_lead(0).await;

@@ -12,9 +12,9 @@ use super::{Ctl, light_load, prepare_peer_tls, wait_proved};
 use crate::features::migration::restore;
 use crate::kit::deck::Deck;
 use crate::kit::record::Recorder;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
-use crate::kit::scenario::with_own_cluster;
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fault {
@@ -158,7 +158,7 @@ fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for seed in seeds.take_while(|seed| *seed < end) {
             let named = std::thread::Builder::new().name(format!("VERDICT_SEED={seed}"));
-            let state = named.spawn(move || with_own_cluster(try_state(seed))).unwrap();
+            let state = named.spawn(move || rig::run(try_state(seed))).unwrap();
             println!("{}", state.join().unwrap());
         }
     };
@@ -171,7 +171,7 @@ fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
 #[cfg(any(debug_assertions, feature = "failpoints"))]
 fn a_member_with_a_slow_disk_serves_but_does_not_count_for_the_quorum() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = crate::features::migration::start(None, 3, &[]).await;
         cluster.let_lead(0).await;
         let recorder = Recorder::start(&cluster, &[0, 1, 2], light_load());

@@ -27,8 +27,7 @@ use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
-use crate::kit::rig::wait_for;
-use crate::kit::scenario::with_own_cluster;
+use crate::kit::rig::{self, wait_for};
 
 /// How many times faster time runs in the rules.
 const FASTER: u64 = 60;
@@ -390,7 +389,7 @@ fn fail_steadily(cluster: &Cluster, node: Node) {
 #[test]
 fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
     needs::require!(Slow, Program("prometheus"), Curl);
-    with_own_cluster(async {
+    rig::run(async {
         let dir = tempfile::tempdir().unwrap();
         let few_files = dir.path().join("few-files");
         write_program(&few_files, "ulimit -n 200");

@@ -5,9 +5,9 @@ use serde_json::{Value, json};
 
 use super::{ROOT, ctl, enable_auth, etcd, flowed, must, restore, start};
 use crate::kit::ports::free_address;
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 /// Returns the report, whose problems have to agree with the exit code.
 pub fn doctor(ports: &[u16], flags: &str) -> Value {
@@ -30,7 +30,7 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
     needs::require!(Slow);
     let etcds = ["3.4", "3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(etcd).map(Some);
     for program in etcds.chain([None]) {
-        with_own_cluster(async {
+        rig::run(async {
             let mut cluster = start(program.as_deref(), 3, &[]).await;
             let first = &cluster.client_ports()[..1];
             must(first, "put /app/conf/key the-value");
@@ -66,7 +66,7 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
 #[test]
 fn it_reports_although_a_login_needs_the_lost_quorum() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(None, 2, &[]).await;
         let ports = cluster.client_ports();
         enable_auth(&ports[..1]);
@@ -81,7 +81,7 @@ fn it_reports_although_a_login_needs_the_lost_quorum() {
 #[test]
 fn a_full_etcd_shows_its_alarm_its_quota_and_the_prefix_that_fills_it() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Some(&etcd), 1, &["--quota-backend-bytes=2000000"]).await;
         let mut keys = (0..).map(|n| format!("/registry/events/{n}"));
         while cluster.client(0).put(&keys.next().unwrap(), vec![0; 20_000]).await.is_ok() {}
@@ -95,7 +95,7 @@ fn a_full_etcd_shows_its_alarm_its_quota_and_the_prefix_that_fills_it() {
 fn a_member_that_has_founded_its_own_cluster_is_a_split() {
     // Quorate would stop such a founder.
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 3, &[]).await;
         let ports = cluster.client_ports();
         cluster.let_lead(0).await;
@@ -119,7 +119,7 @@ fn a_member_that_has_founded_its_own_cluster_is_a_split() {
 fn a_member_that_was_restored_from_an_older_snapshot_differs_without_a_hash() {
     // Quorate would not let such a member join.
     let Some(etcd) = etcd("3.7.5") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 3, &[]).await;
         let ports = cluster.client_ports();
         let [older, newer] = ["older", "newer"].map(|name| cluster.path().join(name));
@@ -142,7 +142,7 @@ fn a_member_that_was_restored_from_an_older_snapshot_differs_without_a_hash() {
 #[test]
 fn what_is_unknown_has_its_own_last_line_and_fails_only_with_strict() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let metrics = format!("http://{}", free_address());
         let http = format!("--listen-client-http-urls=http://{}", free_address());
         let flags = [&*http, &format!("--listen-metrics-urls={metrics}")];
@@ -160,7 +160,7 @@ fn what_is_unknown_has_its_own_last_line_and_fails_only_with_strict() {
 
 #[test]
 fn a_learner_that_is_left_alone_is_a_way_to_recover() {
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(None, 1, &[]).await;
         let learner = cluster.place_joining(&[0]);
         cluster.client(0).member_add(&cluster.members[learner].peer_url, true).await.unwrap();

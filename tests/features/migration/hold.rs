@@ -12,8 +12,9 @@ use super::doctor::doctor;
 use super::{ROOT, ctl, enable_auth, etcd, must, restore, start, wait_for_version};
 use crate::faults::cluster::takeover::exchange;
 use crate::kit::record::{Load, Recorder};
+use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::scenario::{page, wait_metric, with_own_cluster};
+use crate::kit::scenario::{page, wait_metric};
 
 const HOLD: &str = "--hold-cluster-version";
 
@@ -87,18 +88,18 @@ async fn there_and_back(release: &str, members: usize) {
 
 #[test]
 fn three_members_go_back_to_etcd_3_5_although_their_leader_lacked_the_flag() {
-    with_own_cluster(there_and_back("3.5.18", 3));
+    rig::run(there_and_back("3.5.18", 3));
 }
 
 #[test]
 fn one_member_goes_back_to_etcd_3_4() {
     needs::require!(Slow);
-    with_own_cluster(there_and_back("3.4", 1));
+    rig::run(there_and_back("3.4", 1));
 }
 
 #[test]
 fn one_member_goes_back_to_etcd_3_6() {
-    with_own_cluster(there_and_back("3.6.14", 1));
+    rig::run(there_and_back("3.6.14", 1));
 }
 
 async fn swap(cluster: &mut Cluster, node: usize, flags: &[&str]) {
@@ -112,7 +113,7 @@ async fn swap(cluster: &mut Cluster, node: usize, flags: &[&str]) {
 #[test]
 fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
     let Some(etcd) = etcd("3.6.14") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
         let (ports, saved) = (cluster.client_ports(), cluster.path().join("held.db"));
         swap(&mut cluster, 0, &[HOLD, "--enable-v2"]).await;
@@ -159,7 +160,7 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
 #[test]
 fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
         cluster.members[0].env.push(("ETCD_HOLD_CLUSTER_VERSION", "true".into()));
         swap(&mut cluster, 0, &["--experimental-initial-corrupt-check=true"]).await;
@@ -173,7 +174,7 @@ fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
 #[test]
 fn v2_keys_keep_etcd_3_7_from_taking_the_data_back() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
         super::rehearse::set_v2_key(cluster.client_ports()[0]);
         swap(&mut cluster, 0, &[]).await;
@@ -187,7 +188,7 @@ fn v2_keys_keep_etcd_3_7_from_taking_the_data_back() {
 #[test]
 fn a_hold_at_the_newest_version_guards_all_members() {
     needs::require!(Slow);
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(None, 2, &[]).await;
         swap(&mut cluster, 0, &[HOLD]).await;
         launcher::wait_for("the stream of the holder", || {
@@ -203,7 +204,7 @@ fn a_hold_at_the_newest_version_guards_all_members() {
 fn etcd_3_4_gets_passwords_and_survives_an_auth_status() {
     needs::require!(Slow);
     let Some(etcd) = etcd("3.4") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let mut cluster = start(Some(&etcd), 2, &[]).await;
         swap(&mut cluster, 0, &[]).await;
         let ports = cluster.client_ports();

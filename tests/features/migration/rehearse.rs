@@ -16,9 +16,9 @@ use crate::kit::apiserver::ApiServer;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, flag, shows};
 use crate::kit::process::BINARY;
+use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::scenario::with_own_cluster;
 
 struct Rehearsal {
     process: Process,
@@ -148,29 +148,29 @@ async fn beside(release: &str) {
 #[test]
 fn beside_etcd_3_4() {
     needs::require!(Slow);
-    with_own_cluster(beside("3.4"));
+    rig::run(beside("3.4"));
 }
 
 #[test]
 fn beside_etcd_3_5() {
-    with_own_cluster(beside("3.5.18"));
+    rig::run(beside("3.5.18"));
 }
 
 #[test]
 fn beside_etcd_3_6() {
-    with_own_cluster(beside("3.6.14"));
+    rig::run(beside("3.6.14"));
 }
 
 #[test]
 fn beside_etcd_3_7() {
-    with_own_cluster(beside("3.7.5"));
+    rig::run(beside("3.7.5"));
 }
 
 #[test]
 fn beneath_an_api_server_with_mtls_and_a_manifest() {
     needs::require!(KubeApiserver);
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let options = Options { binary: Some(etcd.clone()), is_direct: true, ..deck.options() };
         let cluster = Cluster::start(Program::Quorate, 1, options).await;
@@ -208,7 +208,7 @@ async fn with_snapshot(etcd: &Path) -> (Cluster, PathBuf) {
 #[test]
 fn a_changed_row_fails_the_step_that_meets_it() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (cluster, file) = with_snapshot(&etcd).await;
         let (ports, snapshot) = (cluster.client_ports(), flag("snapshot", &file));
         let script = cluster.path().join("changing-etcd");
@@ -251,7 +251,7 @@ fn a_changed_row_fails_the_step_that_meets_it() {
 #[test]
 fn settings_are_judged_but_not_used() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (cluster, file) = with_snapshot(&etcd).await;
         let (snapshot, settings) = (flag("snapshot", &file), cluster.path().join("settings"));
         let report =
@@ -295,7 +295,7 @@ fn with_flags(cluster: &Cluster, args: &[&str], more: &[&str]) -> Rehearsal {
 #[test]
 fn a_cluster_with_only_v2_writes_passes_at_the_endpoint_of_its_settings() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
         let port = cluster.client_ports()[0];
         let binary = flag("etcd", &etcd);
@@ -311,7 +311,7 @@ fn a_cluster_with_only_v2_writes_passes_at_the_endpoint_of_its_settings() {
 #[test]
 fn wrong_inputs_do_not_pass() {
     let (Some(etcd), Some(newer)) = (etcd("3.5.18"), etcd("3.7.5")) else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (cluster, _) = with_snapshot(&etcd).await;
         let at = endpoints(&cluster.client_ports());
         let quick = [&*at, "--duration=0s"];
@@ -347,7 +347,7 @@ fn wrong_inputs_do_not_pass() {
 #[test]
 fn certificates_that_open_connections_have_outlived_fail() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let deck = Deck::new();
         let cluster = crate::features::maintenance::with_peer_tls(&deck, Some(&etcd), 2).await;
         let good = Leaf::named("127.0.0.1");
@@ -368,7 +368,7 @@ fn certificates_that_open_connections_have_outlived_fail() {
 #[test]
 fn a_step_that_was_not_made_has_not_passed() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (cluster, _) = with_snapshot(&etcd).await;
         let (port, data) = (cluster.client_ports()[0], &cluster.members[0].data);
         let at = endpoints(&[port]);
@@ -397,7 +397,7 @@ fn a_step_that_was_not_made_has_not_passed() {
 #[test]
 fn the_copy_is_private_outlasts_ctrl_z_is_removed_after_ctrl_c_and_needs_room() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let (cluster, file) = with_snapshot(&etcd).await;
         let (at, data) = (endpoints(&cluster.client_ports()), &cluster.members[0].data);
         let rehearsal =
@@ -429,7 +429,7 @@ fn the_copy_is_private_outlasts_ctrl_z_is_removed_after_ctrl_c_and_needs_room() 
 #[test]
 fn the_snapshot_is_given_up_before_etcd_reaches_its_quota() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let cluster =
             start(Some(&etcd), 1, &["--quota-backend-bytes=60000000", "--backend-batch-limit=5"])
                 .await;

@@ -5,8 +5,8 @@ use std::process::Command;
 
 use super::{ctl, etcd, must, start};
 use crate::kit::process::BINARY;
+use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
-use crate::kit::scenario::with_own_cluster;
 
 const QUOTA: &str = "--quota-backend-bytes=4000000";
 
@@ -37,7 +37,7 @@ fn follow_doctor(ports: &[u16]) -> Vec<String> {
 
 #[test]
 fn history_is_shown_by_prefix_and_compacted() {
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(None, 1, &[QUOTA]).await;
         let ports = cluster.client_ports();
         fill_with_history(&cluster).await;
@@ -63,7 +63,7 @@ fn history_is_shown_by_prefix_and_compacted() {
 #[test]
 fn free_pages_of_etcd_are_defragmented() {
     let Some(etcd) = etcd("3.5.18") else { return };
-    with_own_cluster(async {
+    rig::run(async {
         let cluster = start(Some(&etcd), 1, &[QUOTA, "--backend-batch-limit=1"]).await;
         let (ports, client) = (cluster.client_ports(), cluster.client(0));
         fill_with_history(&cluster).await;
