@@ -448,22 +448,19 @@ fn giant_headers() {
 #[test]
 fn connections_end_at_their_age() {
     needs::require!(Slow);
-    let flags = ["--max-connection-age=1s", "--max-connection-age-grace=1s"];
+    // The age has to outlast a stall of the machine, or the member may not have read the call.
+    let flags = ["--max-connection-age=5s", "--max-connection-age-grace=5s"];
     let server = Setup::new(&flags).start();
     let watch = [head(1, WATCH), message(1, &watch_all(0), false)].concat();
     for call in [Vec::new(), watch] {
-        // On a busy machine, a connection may reach its age before the member has read from it.
-        wait_for("a connection that is in use at its age", || {
-            let mut raw = Raw { stream: TcpStream::connect(server.client).expect("it listens") };
-            raw.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
-            raw.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &call].concat());
-            let frames = Vec::from_iter(std::iter::from_fn(|| raw.next()));
-            let first = |kind| frames.iter().find(|frame| frame.kind == kind);
-            let goaway = first(GOAWAY).filter(|_| call.is_empty() || first(DATA).is_some());
-            let goaway = goaway.ok_or_else(|| format!("{frames:?}"))?;
-            assert_eq!(goaway.payload[4..8], u32::from(Reason::NO_ERROR).to_be_bytes());
-            Ok(())
-        });
+        let mut raw = Raw { stream: TcpStream::connect(server.client).expect("it listens") };
+        raw.stream.set_read_timeout(Some(TIMEOUT)).expect("a socket");
+        raw.send(&[PREFACE, &frame(SETTINGS, 0, 0, &[]), &call].concat());
+        let frames = Vec::from_iter(std::iter::from_fn(|| raw.next()));
+        let first = |kind| frames.iter().find(|frame| frame.kind == kind);
+        assert!(call.is_empty() || first(DATA).is_some(), "{frames:?}");
+        let goaway = first(GOAWAY).unwrap_or_else(|| panic!("{frames:?}"));
+        assert_eq!(goaway.payload[4..8], u32::from(Reason::NO_ERROR).to_be_bytes());
     }
     wait_for("a healthy member", || match try_http(server.client, "GET", "/health", &[]) {
         Ok(health) if health.status == 200 => Ok(()),

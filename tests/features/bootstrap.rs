@@ -223,20 +223,10 @@ fn a_founder_whose_data_is_lost_is_refused() {
         let url = setup.peer_url();
         members_page(&format!(r#"[{{"id":{own},"peerURLs":["{url}"],"name":"m"{clients}}}]"#))
     };
-    // A founder waits a second for its peers. If a busy machine takes longer, the founder writes a
-    // log, and is refused only afterwards.
-    let (running, refusal) = wait_for("a refusal before there is a log", || {
-        let running =
-            Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
-        let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
-        let began = std::time::Instant::now();
-        let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
-        if setup.wal().is_some() && began.elapsed().as_secs() >= 1 {
-            std::fs::remove_dir_all(&setup.data).unwrap();
-            return Err(refusal);
-        }
-        Ok((running, refusal))
-    });
+    let running =
+        Fake::serve(|_| Pages::from([("/members", page(r#","clientURLs":["http://c:1"]"#))]));
+    let cluster = format!("--initial-cluster=m={},a={}", setup.peer_url(), running.url());
+    let refusal = setup.quorate(&[&cluster, "--auto-repair=false"]).refusal();
     // The WAL may also be in another place, and the engine's files may be here.
     let known = format!(
         "member {own:x} has already been bootstrapped: the cluster knows it, but its WAL is not here"

@@ -238,7 +238,8 @@ fn a_connection_that_h2_ends_is_logged_with_the_reason() {
 
 #[test]
 fn calls_that_have_begun_are_answered_after_goaway() {
-    let server = Setup::new(&["--max-connection-age=1s"]).start();
+    // The age has to outlast a stall of the machine, or the member may not have read the call.
+    let server = Setup::new(&["--max-connection-age=5s"]).start();
     let mut raw = Raw::connect(server.client);
     raw.send(&head(1, RANGE));
     raw.wait("the last GOAWAY", |frame| frame.kind == GOAWAY && frame.payload[..4] == [0, 0, 0, 1]);

@@ -68,7 +68,7 @@ async fn read_on(client: Client) {
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
     needs::require!(Slow);
-    let options = with_patient_peers(Options { is_direct: true, ..Options::stock() });
+    let options = with_patient_peers(Options { is_direct: true, ..Options::default() });
     under_load(options, async |cluster, recorder| {
         let (old, other) = (0, cluster.client(1));
         let leases =

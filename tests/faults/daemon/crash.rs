@@ -402,10 +402,10 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
     let setup = Setup::new(&["--snapshot-count=50", "--max-wals=1", "--max-snapshots=2"]);
     let runtime = runtime();
     let mut daemon = setup.start();
-    let value = vec![b'v'; 70_000];
+    // A segment has 4 MB in the tests of a debug build, and else 64 MB. This needs the third.
+    let value = vec![b'v'; if cfg!(debug_assertions) { 70_000 } else { 1_100_000 }];
     runtime.block_on(async {
         let client = daemon.client();
-        // A segment has 4 MB in tests: this needs the third.
         for n in 0..140 {
             client.put(&format!("k{}", n % 10), value.clone()).await.unwrap();
         }

@@ -375,6 +375,7 @@ async fn a_signed_token_expires() {
         let user = wait_for("a token that is accepted", || async {
             let user = Session::of(member.api(), "user").await;
             let got = user.get("k").await;
+            let got = got.inspect_err(|said| assert_eq!(*said, invalid(), "{kind:?}"));
             got.map(|_| user).map_err(|said| format!("{kind:?}: {said:?}"))
         })
         .await;

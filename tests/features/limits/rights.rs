@@ -62,23 +62,29 @@ async fn auth_enable_a_new_password_and_an_expired_token_end_no_watch() {
     early.created(watch_of("/a/")).await;
     secure(member.api(), USERS).await;
     // On a busy machine, a token may expire before its first use.
+    let expired = |text: String| {
+        assert!(text.contains("invalid auth token"), "{text}");
+        text
+    };
     let root = async || Session::of(member.api(), "root").await;
     let mut watching = wait_for("a watch with a valid token", || async {
         let session = Session::of(member.api(), "app").await;
         let mut watching = session.api.watching_with(session.ask(()).metadata().clone());
         let created = watching.created(watch_of("/a/")).await;
-        if created.canceled { Err(created.cancel_reason) } else { Ok(watching) }
+        if created.canceled { Err(expired(created.cancel_reason)) } else { Ok(watching) }
     })
     .await;
     // A use of the token would prolong it, so nothing can be polled.
     tokio::time::sleep(std::time::Duration::from_secs(3)).await;
     assert!(watching.created(watch_of("/a/")).await.cancel_reason.contains("invalid auth token"));
     wait_for("a new password", || async {
-        root().await.change_password("app", "new").await.map_err(|(_, text)| text)
+        root().await.change_password("app", "new").await.map_err(|(_, text)| expired(text))
     })
     .await;
-    wait_for("a put", || async { root().await.put("/a/1", "").await.map_err(|(_, text)| text) })
-        .await;
+    wait_for("a put", || async {
+        root().await.put("/a/1", "").await.map_err(|(_, text)| expired(text))
+    })
+    .await;
     assert_events(&mut watching, &["/a/1"]).await;
     assert_events(&mut early, &["/a/1"]).await;
 }
