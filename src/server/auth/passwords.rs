@@ -6,7 +6,7 @@
 use std::collections::VecDeque;
 use std::sync::{Arc, Weak};
 
-use bcrypt::HashParts;
+use bcrypt::{BcryptResult, HashParts};
 use parking_lot::{Condvar, Mutex, MutexGuard};
 use quorate_core::auth::password;
 use tokio::sync::oneshot;
@@ -188,10 +188,18 @@ fn work(inner: &Inner) {
 /// Returns whether `clear` matches `hash`. Without a valid hash, it compares against `decoy` in
 /// order to take the same time.
 fn is_right(clear: &str, hash: Option<&str>, decoy: &str) -> bool {
-    match hash.map(|hash| bcrypt::verify(clear, hash)) {
+    is_right_by(|hash| bcrypt::verify(clear, hash), hash, decoy)
+}
+
+fn is_right_by(
+    mut verify: impl FnMut(&str) -> BcryptResult<bool>,
+    hash: Option<&str>,
+    decoy: &str,
+) -> bool {
+    match hash.map(&mut verify) {
         Some(Ok(right)) => right,
         None | Some(Err(_)) => {
-            std::hint::black_box(bcrypt::verify(clear, decoy)).ok();
+            std::hint::black_box(verify(decoy)).ok();
             false
         }
     }
@@ -204,7 +212,6 @@ const NICE: i32 = 7;
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
-    use std::time::Duration;
 
     use super::*;
 
@@ -264,30 +271,20 @@ mod tests {
         assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
     }
 
-    /// Returns this thread's CPU time, which is unaffected by other programs.
-    fn worked() -> Duration {
-        use nix::time::{ClockId, clock_gettime};
-        clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).unwrap().into()
-    }
-
+    /// The cost alone decides how long bcrypt takes, so the test counts hashes and reads no clock.
     #[test]
     fn who_does_not_exist_takes_as_long_to_refuse() {
-        needs::require!(Slow);
-        // At this cost, the hashes take far longer than everything else in the test.
-        let passwords = Passwords::with_threads(1, 8);
-        let hash = stored(CLEAR, 8);
-        let time = |hash: Option<&str>| {
-            let once = || {
-                let started = worked();
-                assert!(!is_right("wrong", hash, &passwords.decoy));
-                worked() - started
+        let passwords = Passwords::with_threads(1, 5);
+        let known = stored(CLEAR, 5);
+        for hash in [Some(known.as_str()), None, Some(""), Some("no hash")] {
+            let mut costs = Vec::new();
+            let verify = |hash: &str| {
+                let right = bcrypt::verify("wrong", hash)?;
+                costs.push(hash.parse::<HashParts>().unwrap().get_cost());
+                Ok(right)
             };
-            (0..5).map(|_| once()).min().unwrap()
-        };
-        let known = time(Some(&hash));
-        for hash in [None, Some(""), Some("no hash")] {
-            let unknown = time(hash);
-            assert!(unknown * 2 > known && known * 2 > unknown, "{known:?} against {unknown:?}");
+            assert!(!is_right_by(verify, hash, &passwords.decoy));
+            assert_eq!(costs, [5], "{hash:?}");
         }
     }
 
