@@ -9,11 +9,8 @@ use engine_api::{Batch, Op, Table};
 use quorate_proto::raftpb::{Entry, HardState, Message};
 
 use crate::meta::CONSISTENT_INDEX;
-use crate::raft::{MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_SNAP};
+use crate::raft::{MSG_APP, MSG_APP_RESP, MSG_HEARTBEAT, MSG_SNAP, MSG_VOTE, MSG_VOTE_RESP};
 use crate::types::{Index, Term};
-
-const MSG_VOTE: u32 = 5;
-const MSG_VOTE_RESP: u32 = 6;
 
 /// A broken invariant, which is always a bug of Quorate.
 #[derive(thiserror::Error, Debug, PartialEq, Eq)]

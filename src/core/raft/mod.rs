@@ -47,12 +47,18 @@ pub const MSG_PROP: u32 = 2;
 pub const MSG_APP: u32 = 3;
 /// A follower's answer to [`MSG_APP`].
 pub const MSG_APP_RESP: u32 = 4;
+/// Type of a candidate's request for a vote.
+pub const MSG_VOTE: u32 = 5;
+/// The answer to a [`MSG_VOTE`].
+pub const MSG_VOTE_RESP: u32 = 6;
 /// Type of a message with a snapshot; it is sent separately, together with the database.
 pub const MSG_SNAP: u32 = 7;
 /// Type of a heartbeat. A heartbeat without sender and receiver is a keep-alive for a stream.
 pub const MSG_HEARTBEAT: u32 = 8;
 /// The answer to a [`MSG_HEARTBEAT`].
 pub const MSG_HEARTBEAT_RESP: u32 = 9;
+/// Type of the message that tells its receiver to campaign at once.
+pub const MSG_TIMEOUT_NOW: u32 = 14;
 
 /// Whether `message` is a proposal that is bound to a term. etcd can crash on one, so it may only
 /// go to a peer that has announced support: see [`failover::PendingProposals`].

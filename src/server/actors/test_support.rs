@@ -16,7 +16,8 @@ use quorate_core::lease::LessorOptions;
 use quorate_core::policy::autocompact::{AutoCompaction, Retention};
 use quorate_core::quota::Quota;
 use quorate_core::raft::{
-    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, Node, RestoredState,
+    Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, MSG_TIMEOUT_NOW, Node,
+    RestoredState,
 };
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_core::watch::{Hub, HubOptions};
@@ -45,8 +46,6 @@ use crate::state::shared::{PublishedState, Shared};
 pub const LOCAL: u64 = 1;
 pub const LEADER: u64 = 2;
 pub const CLUSTER: u64 = 7;
-/// etcd's `MsgTimeoutNow`, which makes a member campaign immediately.
-const MSG_TIMEOUT_NOW: u32 = 14;
 
 /// A running member.
 pub struct Rig {

@@ -4,14 +4,11 @@ use std::collections::BTreeMap;
 use std::hash::Hasher;
 
 use prost::Message as _;
-use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP};
+use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_SNAP, MSG_VOTE, MSG_VOTE_RESP};
 use quorate_proto::raftpb;
 use rustc_hash::FxHasher;
 
 use crate::requests::RequestAudit;
-
-const MSG_VOTE: u32 = 5;
-const MSG_VOTE_RESP: u32 = 6;
 
 /// The observed leaders and their logs.
 #[derive(Default)]

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use prost::Message as _;
 use quorate_core::cluster::membership::{cluster_id, member_id};
+use quorate_core::raft::MSG_TIMEOUT_NOW;
 use quorate_proto::raftpb;
 use quorate_storage::initial_log::FOUNDING_TERM;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -62,7 +63,6 @@ impl Cluster {
     /// without waiting for its election timeout. Raft ignores it after the founding term. `None` if
     /// there is no member 1, or the peer ports use TLS.
     fn campaign_request(&self) -> Option<Vec<u8>> {
-        const MSG_TIMEOUT_NOW: u32 = 14;
         if self.members.len() < 2 || self.members[0].peer_url.starts_with("https") {
             return None;
         }

@@ -31,7 +31,7 @@ pub(super) struct WalProgress {
     /// Pending `AwaitSynced` requests: at most one each from the applier and the timekeeper.
     awaited: Vec<AwaitSynced>,
     lag: WalLag,
-    /// What the messages to peers are checked against.
+    /// What the messages to peers are checked against. Release builds leave it empty.
     pub(super) writes: WalWrites,
 }
 
@@ -59,7 +59,7 @@ impl RaftActor {
         }
         self.wal.had_entries_this_tick |= !entries.is_empty();
         let hard_state = self.wal.unsaved_state.take();
-        if let Some(number) = number {
+        if let Some(number) = number.filter(|_| cfg!(debug_assertions)) {
             let replaced = snapshot.as_ref().and_then(|it| Some(it.metadata.as_ref()?.index));
             let last = entries.last().map(|entry| entry.index).or(replaced).unwrap_or_default();
             self.wal.writes.begun(number, Index(last), hard_state.as_ref());
