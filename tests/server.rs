@@ -33,6 +33,7 @@ mod faults {
     pub mod limits;
     pub mod linearizability;
     pub mod repair;
+    pub mod space;
 }
 
 mod features {

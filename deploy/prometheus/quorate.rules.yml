@@ -99,8 +99,8 @@ groups:
     for: 1m
     labels: {severity: critical}
     annotations:
-      summary: "The WAL disk of {{ $labels.instance }} hangs."
-      description: "The WAL of {{ $labels.instance }} has waited for its disk for more than a minute. The other members commit without this member."
+      summary: "A disk of {{ $labels.instance }} hangs or is full."
+      description: "The WAL or the storage engine of {{ $labels.instance }} has waited for its disk for more than a minute. The other members commit without this member."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelogdiskhangs
   - alert: QuorateLogDiskSlow
     expr: quorate_wal_lag_seconds > 0.05

@@ -236,6 +236,12 @@ pub trait Engine: Send + Sync + 'static {
         true
     }
 
+    /// Returns the state of the file for large values, if the engine keeps them apart from its
+    /// other rows. Neither can then use the free space of the other.
+    fn value_file(&self) -> Option<ValueFile> {
+        None
+    }
+
     /// Returns free space to the file system without blocking views and commits. The result is
     /// durable. Returns the size before and after.
     ///
@@ -339,6 +345,18 @@ pub fn scan_in_slices(
         }
     }
     Ok(())
+}
+
+/// The result of [`Engine::value_file`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct ValueFile {
+    /// The length from which a value goes to this file.
+    pub value_bytes_min: usize,
+    /// The bytes of the file that hold no live value.
+    pub free_bytes: u64,
+    /// The bytes outside this file that new rows can certainly use. Space that deletes have left
+    /// within used pages does not count.
+    pub other_free_bytes: u64,
 }
 
 /// The result of [`Engine::reclaim`]: values of [`Engine::size`] in bytes.

@@ -240,6 +240,10 @@ impl Engine for Checked {
         self.inner.reuses_free_space()
     }
 
+    fn value_file(&self) -> Option<engine_api::ValueFile> {
+        self.inner.value_file()
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.verify_and(|| self.inner.reclaim())
     }

@@ -13,6 +13,7 @@ use bytes::Bytes;
 use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
 use engine_shared::file_id::FileId;
 use engine_shared::files::{failed, private_file, remove_if_there};
+use engine_shared::free_space::explain_short_write;
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
 use heed::{
@@ -414,10 +415,10 @@ fn open_tables(env: &Env<WithoutTls>) -> heed::Result<[Rows; Table::ALL.len()]> 
     }
 }
 
-/// Translates an error of LMDB.
+/// Translates an error of LMDB. It reports a write that was cut short as EIO, whatever the cause.
 fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
     match error {
-        heed::Error::Io(error) => failed(doing, path, error),
+        heed::Error::Io(error) => failed(doing, path, explain_short_write(path, error)),
         heed::Error::Mdb(MdbError::MapFull) => failed(
             doing,
             path,

@@ -231,6 +231,11 @@ impl Engine for Redb {
         Ok(expected.max(self.size_in_use()?).min(self.size()?))
     }
 
+    fn value_file(&self) -> Option<engine_api::ValueFile> {
+        let (size, used) = (self.size().unwrap_or(0), self.size_after_reclaim().unwrap_or(0));
+        Some(self.store().values().state(size, used))
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(self.reclaim_rate)
     }

@@ -23,6 +23,8 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
+use crate::free_space::FileSystem;
+
 /// The smallest piece to truncate at a time. Truncating this much blocks the syncs of other files
 /// for less than a millisecond.
 const PIECE_BYTES: u64 = 1 << 20;
@@ -83,9 +85,9 @@ fn is_removed(file: &File) -> bool {
     file.metadata().is_ok_and(|of| of.nlink() == 0 && of.blocks() * 512 > PIECE_BYTES)
 }
 
-/// The space available to this user on the file's disk.
+/// The space available to this process on the file's disk.
 fn free_bytes(file: &File) -> u64 {
-    rustix::fs::fstatvfs(file).map_or(0, crate::files::available)
+    rustix::fs::fstatfs(file).map_or(0, |found| FileSystem::from(found).free_bytes)
 }
 
 /// A file that is queued for truncation.

@@ -8,6 +8,7 @@ use std::path::Path;
 use engine_api::EngineError;
 
 use crate::deferred_delete;
+pub use crate::free_space::free_bytes;
 
 /// The lock file in each engine's directory. It is empty.
 const LOCK: &str = "lock";
@@ -143,15 +144,6 @@ pub fn write_parts(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> 
 /// Whether a file or directory exists at `path`.
 pub fn exists(path: &Path) -> Result<bool, EngineError> {
     path.try_exists().map_err(|error| failed("examine", path, error))
-}
-
-/// The space available to this user on the file system of `path`, if known.
-pub fn free_bytes(path: &Path) -> Option<u64> {
-    rustix::fs::statvfs(path).ok().map(available)
-}
-
-pub(crate) fn available(disk: rustix::fs::StatVfs) -> u64 {
-    disk.f_bavail.saturating_mul(disk.f_frsize)
 }
 
 /// Removes a file, if it exists.

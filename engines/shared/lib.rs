@@ -21,6 +21,7 @@ compile_error!(
 pub mod deferred_delete;
 pub mod file_id;
 pub mod files;
+pub mod free_space;
 pub mod long_keys;
 pub mod poison;
 pub mod reclaim;

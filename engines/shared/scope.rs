@@ -130,6 +130,10 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.reuses_free_space())
     }
 
+    fn value_file(&self) -> Option<engine_api::ValueFile> {
+        self.call(|engine| engine.value_file())
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.call(|engine| engine.reclaim())
     }

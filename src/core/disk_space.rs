@@ -1,7 +1,8 @@
-//! Decides how to react when the disk fills up, whether through this member or another program.
+//! The thresholds of a disk that fills, whether through this member or another program, and what
+//! members tell each other about their disks. `space_account/` makes the decisions with them.
 //!
 //! - A *low* disk has less than four times the reserve free. The WAL then retains as little as it
-//!   can.
+//!   can, and the saved index is dropped.
 //! - A member is *short* of space once it would have to use its reserve. That still leaves room to
 //!   serve, delete and compact.
 //! - NOSPACE stops the writes of the whole cluster, so a short member raises it only if the members
@@ -9,15 +10,18 @@
 
 use std::time::Duration;
 
+use engine_api::{Batch, Op, ValueFile};
 use serde::{Deserialize, Serialize};
 
-use crate::types::Uptime;
+use crate::types::{Index, Uptime};
 
 /// A disk becomes low when its free space falls below this multiple of the reserve.
 const LOW_RESERVES: u64 = 4;
 /// A low disk stays low up to this multiple of the reserve, because the WAL then grows by several
 /// hundred MiB again.
 const ROOMY_RESERVES: u64 = 16;
+/// With fewer free inodes, a member is short. A WAL segment and a raft snapshot need one each.
+const INODES_MIN: u64 = 8;
 /// No member is expected to fill a disk faster, in bytes per millisecond.
 const FILL_RATE_MAX: u64 = 1 << 20;
 const INTERVAL_MIN: Duration = Duration::from_millis(25);
@@ -27,23 +31,112 @@ pub const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 /// A connected peer that has not repeated its notice for this long has withdrawn it.
 const NOTICE_MS: u64 = 5000;
 
-/// The free space and size of a file system, in bytes.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+/// What an engine adds to a row, with its checksum.
+const ROW_BYTES: u64 = 32;
+/// What a tombstone's row has besides the user's key: the revision, and protobuf's framing.
+const TOMBSTONE_BYTES: u64 = 24;
+const PAGE_BYTES: u64 = 4096;
+
+/// Returns the most disk space that new rows take in an engine. Pages may be half empty, and an LSM
+/// tree has each new row in its journal and in a table.
+pub fn engine_bytes(rows: u64, bytes: u64) -> u64 {
+    2 * (bytes + rows * ROW_BYTES)
+}
+
+/// Returns the disk space of a row in a defragmented B-tree, whose pages are filled with rows of
+/// its size.
+pub fn packed_row_bytes(bytes: u64) -> u64 {
+    let row = bytes + ROW_BYTES;
+    match (PAGE_BYTES * 9 / 10) / row {
+        0 => row.next_multiple_of(PAGE_BYTES),
+        rows_per_page => PAGE_BYTES.div_ceil(rows_per_page),
+    }
+}
+
+/// Returns the most disk space that the tombstones of `keys` keys take, which have `bytes` in all.
+pub fn tombstone_bytes(keys: u64, bytes: u64) -> u64 {
+    engine_bytes(keys, bytes + keys * TOMBSTONE_BYTES)
+}
+
+/// What this process can still write to a file system, and the size of that, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Space {
-    /// The bytes available to the process's user.
     pub free: u64,
     pub size: u64,
+    /// The free inodes, if the file system has a limit for them.
+    pub inodes: Option<u64>,
+}
+
+impl Space {
+    /// Whether the files of a copy would take inodes that the WAL needs.
+    pub fn lacks_inodes(self) -> bool {
+        self.inodes.is_some_and(|free| free < INODES_MIN)
+    }
+}
+
+/// The free space inside an engine's files, which only the engine can use.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct FreePages {
+    pub bytes: u64,
+    /// How `bytes` is divided, if large values have a file of their own.
+    pub value_file: Option<ValueFile>,
+}
+
+impl FreePages {
+    /// The bytes that small rows can certainly use, such as tombstones.
+    pub fn for_small_rows(self) -> u64 {
+        self.value_file.map_or(self.bytes, |file| file.other_free_bytes)
+    }
 }
 
 /// One measurement of a member.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, Default, Debug)]
 pub struct Usage {
+    /// The file system of the engine's files.
     pub data: Space,
-    pub wal: Space,
-    /// The engine's free pages. Only the engine can use them.
-    pub reusable: u64,
-    /// Writes that are applied, but not in the engine yet.
-    pub overlay: u64,
+    /// The file system of the WAL, if it is another one.
+    pub wal: Option<Space>,
+    pub pages: FreePages,
+    /// The last entry whose writes are in the engine or in the overlay.
+    pub index: Index,
+    /// The writes that are applied, but not in the engine yet.
+    pub overlay_rows: u64,
+    pub overlay_bytes: u64,
+    /// The tombstones of all keys that have a lease. Nobody can refuse their expiry, so this space
+    /// counts as taken.
+    pub leased: u64,
+    /// The files beside the engine that the member can do without.
+    pub reserve_file: u64,
+    pub index_file: u64,
+}
+
+impl Usage {
+    /// Returns the measurement that is expected once `bytes` more are free on the data's disk.
+    #[must_use]
+    pub fn with_freed(self, bytes: u64) -> Self {
+        Usage { data: Space { free: self.data.free.saturating_add(bytes), ..self.data }, ..self }
+    }
+
+    /// The most that the overlay will take in the engine.
+    pub fn unwritten(self) -> u64 {
+        engine_bytes(self.overlay_rows, self.overlay_bytes)
+    }
+
+    /// All that tombstones could use, down to the last byte.
+    fn for_tombstones(self) -> u64 {
+        let spare = self.reserve_file + self.index_file + self.pages.for_small_rows();
+        self.data.free.saturating_add(spare).saturating_sub(self.unwritten())
+    }
+}
+
+/// The disk space that an engine commit lacks, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Shortfall {
+    /// The commit has to wait for this much.
+    pub needed: u64,
+    /// It lacks this much only if each of its deletes copies a page. They are deletes of a
+    /// compaction, which is the way out of a full disk, so it does not wait for that.
+    pub wanted: u64,
 }
 
 /// `--disk-reserve-bytes`. With 0, no disk is ever low or short.
@@ -53,15 +146,19 @@ pub struct Reserve(pub u64);
 impl Reserve {
     /// Returns the reserve for this file system. A small disk with little data has to keep working,
     /// so it gets a smaller reserve.
-    fn on(self, space: Space) -> u64 {
+    pub fn on(self, space: Space) -> u64 {
         self.0.min(space.size / 4)
     }
 
-    /// The part of the reserve that must be free on the disk itself, rather than in the engine's
-    /// free pages. This is also the size of the reserve file, which a member deletes at startup if
-    /// it needs the space.
+    /// The part of the reserve that stays for compactions and the WAL, after large deletes have
+    /// used the rest. This is also the size of the reserve file.
     pub fn floor(self, space: Space) -> u64 {
         self.on(space) / 2
+    }
+
+    /// The free space below which a disk becomes low.
+    pub fn low(self) -> u64 {
+        self.0.saturating_mul(LOW_RESERVES)
     }
 
     pub fn is_low(self, space: Space, was_low: bool) -> bool {
@@ -70,17 +167,67 @@ impl Reserve {
 
     /// The bytes that can be written before the member is short.
     pub fn room(self, usage: Usage) -> u64 {
-        let free = usage.data.free.saturating_sub(usage.overlay);
-        let with_pages = free.saturating_add(usage.reusable).saturating_sub(self.on(usage.data));
-        let without_pages = free.saturating_sub(self.floor(usage.data));
-        with_pages.min(without_pages).min(usage.wal.free.saturating_sub(self.floor(usage.wal)))
+        self.room_above_margin(usage, false)
     }
 
     /// Whether the member is short of space. A short member has to regain a margin first, or the
     /// next writes would raise the alarm again.
     pub fn is_short(self, usage: Usage, was_short: bool) -> bool {
-        let margin = self.on(usage.data).min(self.on(usage.wal)) / 4;
-        self.0 > 0 && self.room(usage) <= if was_short { margin } else { 0 }
+        self.0 > 0 && self.room_above_margin(usage, was_short) == 0
+    }
+
+    fn room_above_margin(self, usage: Usage, has_margin: bool) -> u64 {
+        let margin = |bytes| if has_margin { bytes } else { 0 };
+        let lacks_inodes =
+            |space: Space| space.inodes.is_some_and(|free| free < INODES_MIN + margin(INODES_MIN));
+        if lacks_inodes(usage.data) || usage.wal.is_some_and(lacks_inodes) {
+            return 0;
+        }
+        let reserve = self.on(usage.data);
+        let (free, taken) =
+            (usage.data.free + usage.index_file, usage.overlay_bytes + usage.leased);
+        let for_writes =
+            (free + usage.pages.bytes).saturating_sub(taken + reserve + margin(reserve / 4));
+        let for_deletes = (free + usage.pages.for_small_rows())
+            .saturating_sub(taken + reserve / 2 + margin(reserve / 16));
+        // The WAL cannot use the engine's free pages.
+        let for_wal = free.saturating_sub(reserve / 8 + margin(reserve / 16));
+        let for_own_wal = usage.wal.map_or(u64::MAX, |wal| {
+            wal.free.saturating_sub(self.floor(wal) + margin(self.on(wal) / 4))
+        });
+        for_writes.min(for_deletes).min(for_wal).min(for_own_wal)
+    }
+
+    /// Returns how much a large delete may write, and whether a small one may use the reserve.
+    pub fn delete_room(self, usage: Usage) -> DeleteRoom {
+        let (all, floor) = (usage.for_tombstones(), self.floor(usage.data));
+        DeleteRoom {
+            bytes: all.saturating_sub(floor + usage.leased),
+            index: usage.index.0,
+            has_reserve: all > floor / 2,
+        }
+    }
+
+    /// Returns what the commit of `batch` lacks on a disk with this `space`.
+    pub fn shortfall(self, batch: &Batch, space: Space, pages: FreePages) -> Shortfall {
+        let large_min = pages.value_file.map_or(usize::MAX, |file| file.value_bytes_min);
+        // The engine may still hold pages of earlier commits in memory.
+        let (mut small, mut large, mut deletes) = (self.on(space) / 16, 0, 0);
+        for op in &batch.ops {
+            let bytes = engine_bytes(1, op.len() as u64);
+            match op {
+                Op::Put { value, .. } if value.len() >= large_min => large += bytes,
+                Op::Put { .. } => small += bytes,
+                Op::Delete { .. } => (small, deletes) = (small + bytes, deletes + 1),
+            }
+        }
+        let large = large.saturating_sub(pages.value_file.map_or(0, |file| file.free_bytes));
+        let lacks = |small: u64| {
+            let growth = small.saturating_sub(pages.for_small_rows()) + large;
+            // Checksum files and journals grow however many pages are free.
+            (growth + self.on(space) / 64).saturating_sub(space.free)
+        };
+        Shortfall { needed: lacks(small), wanted: lacks(small + deletes * PAGE_BYTES) }
     }
 
     /// Whether the reserve file should exist. It is created well before the disk is low, since
@@ -105,12 +252,42 @@ impl Reserve {
     }
 }
 
-/// The disk status that a member sends to its peers. etcd and release 0.4.0 send none.
+/// The room that a member has for tombstones.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct DeleteRoom {
+    /// For large deletes after the entry at `index`.
+    pub bytes: u64,
+    pub index: u64,
+    /// Whether small deletes can still use the reserve.
+    pub has_reserve: bool,
+}
+
+/// The disk status that a member sends to its peers. etcd and release 0.4.0 send none, and release
+/// 0.5.0 only the first two fields.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Notice {
     pub is_short: bool,
     pub is_defragmenting: bool,
+    /// Whether a disk hangs, or the member waits for space.
+    pub is_stalled: bool,
+    /// Whether it leads, but cannot apply. It then needs the `applied` of the responses.
+    pub is_stuck: bool,
+    /// Whether it is short, and the leader may lift its NOSPACE alarm once a quorum has room.
+    pub may_lift: bool,
+    /// `None` if no delete could fill the disk.
+    pub delete_room: Option<DeleteRoom>,
+    pub applied: u64,
+}
+
+impl Notice {
+    /// Returns the notice without its figures, which change with each write.
+    #[must_use]
+    pub fn state(self) -> Self {
+        let state = |room: DeleteRoom| DeleteRoom { bytes: 0, index: 0, ..room };
+        Notice { delete_room: self.delete_room.map(state), applied: 0, ..self }
+    }
 }
 
 /// What is known about the disk of a peer.
@@ -125,17 +302,27 @@ impl Peer {
     /// Whether the peer has enough disk space, or `None` if that is unknown. A peer that was short
     /// and then disconnected has probably stopped for lack of space.
     pub fn has_room(self, now: Uptime) -> Option<bool> {
-        let is_old = |time| now.since_ms(time) > NOTICE_MS;
-        let could_tell = self.connected_since.is_some_and(is_old);
-        match self.notice {
-            Some((notice, at)) if notice.is_short && !(could_tell && is_old(at)) => Some(false),
-            Some(_) if self.connected_since.is_some() => Some(true),
-            _ => could_tell.then_some(true),
+        match self.last_word(now) {
+            Some(notice) if notice.is_short => Some(false),
+            _ if self.notice.is_some() && self.connected_since.is_some() => Some(true),
+            _ => self.could_tell(now).then_some(true),
         }
     }
 
-    pub fn is_defragmenting(self, now: Uptime) -> bool {
-        self.notice.is_some_and(|(it, at)| it.is_defragmenting && now.since_ms(at) <= NOTICE_MS)
+    /// Returns the last notice, unless the peer has been connected long enough to repeat it.
+    pub fn last_word(self, now: Uptime) -> Option<Notice> {
+        let (notice, at) = self.notice?;
+        (!self.could_tell(now) || now.since_ms(at) <= NOTICE_MS).then_some(notice)
+    }
+
+    fn could_tell(self, now: Uptime) -> bool {
+        self.connected_since.is_some_and(|since| now.since_ms(since) > NOTICE_MS)
+    }
+
+    /// Returns the notice of the last seconds, or else an empty one.
+    pub fn current(self, now: Uptime) -> Notice {
+        let recent = self.notice.filter(|(_, at)| now.since_ms(*at) <= NOTICE_MS);
+        recent.map(|(notice, _)| notice).unwrap_or_default()
     }
 }
 
@@ -175,9 +362,19 @@ mod tests {
     const MIB: u64 = 1 << 20;
     const RESERVE: Reserve = Reserve(64 * MIB);
 
-    fn usage(size: u64, free: u64, reusable: u64) -> Usage {
-        let data = Space { free: free * MIB, size: size * MIB };
-        Usage { data, wal: data, reusable: reusable * MIB, overlay: 0 }
+    fn disk(size: u64, free: u64) -> Space {
+        Space { free: free * MIB, size: size * MIB, inodes: None }
+    }
+
+    fn usage(size: u64, free: u64, pages: u64) -> Usage {
+        let pages = FreePages { bytes: pages * MIB, value_file: None };
+        Usage { data: disk(size, free), pages, ..Usage::default() }
+    }
+
+    fn for_large_values(mib: u64) -> FreePages {
+        let value_file =
+            ValueFile { value_bytes_min: 2048, free_bytes: mib * MIB, other_free_bytes: 0 };
+        FreePages { bytes: mib * MIB, value_file: Some(value_file) }
     }
 
     #[test]
@@ -190,24 +387,81 @@ mod tests {
     }
 
     #[test]
-    fn free_pages_replace_only_half_of_the_reserve() {
-        assert!(!RESERVE.is_short(usage(1000, 50, 500), true));
-        assert!(RESERVE.is_short(usage(1000, 32, 500), false));
+    fn free_pages_replace_the_reserve_but_for_what_cannot_use_them() {
+        assert!(!RESERVE.is_short(usage(1000, 13, 500), true));
+        assert!(RESERVE.is_short(usage(1000, 8, 500), false));
+        let of_values = |free| Usage { pages: for_large_values(500), ..usage(1000, free, 0) };
+        assert!(!RESERVE.is_short(of_values(37), true));
+        assert!(RESERVE.is_short(of_values(32), false));
     }
 
     #[test]
-    fn the_overlay_and_a_separate_wal_count() {
+    fn the_overlay_leases_inodes_and_a_separate_wal_count() {
         let roomy = usage(1000, 100, 0);
-        assert!(RESERVE.is_short(Usage { overlay: 40 * MIB, ..roomy }, false));
-        assert!(RESERVE.is_short(Usage { wal: usage(1000, 30, 0).wal, ..roomy }, false));
-        assert!(!RESERVE.is_short(Usage { wal: usage(1000, 40, 0).wal, ..roomy }, false));
+        assert!(RESERVE.is_short(Usage { overlay_bytes: 40 * MIB, ..roomy }, false));
+        assert!(RESERVE.is_short(Usage { leased: 40 * MIB, ..roomy }, false));
+        assert!(RESERVE.is_short(Usage { wal: Some(disk(1000, 30)), ..roomy }, false));
+        assert!(!RESERVE.is_short(Usage { wal: Some(disk(1000, 40)), ..roomy }, false));
+        let inodes = |free| Usage { data: Space { inodes: Some(free), ..roomy.data }, ..roomy };
+        assert!(RESERVE.is_short(inodes(7), false) && RESERVE.is_short(inodes(15), true));
+        assert!(!RESERVE.is_short(inodes(8), false));
+    }
+
+    #[test]
+    fn the_saved_index_makes_no_member_short() {
+        assert!(!RESERVE.is_short(Usage { index_file: 40 * MIB, ..usage(1000, 30, 0) }, false));
+    }
+
+    #[test]
+    fn large_deletes_leave_half_of_the_reserve_and_small_ones_a_quarter() {
+        let room = |usage| {
+            let room = RESERVE.delete_room(usage);
+            (room.bytes / MIB, room.has_reserve)
+        };
+        let alarmed = Usage { reserve_file: 32 * MIB, ..usage(1000, 64, 0) };
+        assert_eq!(room(alarmed), (64, true));
+        assert_eq!(room(Usage { leased: 20 * MIB, overlay_bytes: 5 * MIB, ..alarmed }), (34, true));
+        assert_eq!(room(Usage { pages: for_large_values(500), ..alarmed }), (64, true));
+        assert_eq!(room(usage(1000, 10, 100)), (78, true));
+        assert_eq!([room(usage(1000, 17, 0)), room(usage(1000, 16, 0))], [(0, true), (0, false)]);
+    }
+
+    #[test]
+    fn a_commit_can_use_only_the_free_pages_that_fit_its_rows() {
+        let lacks = |value_bytes: u64, free, pages| {
+            let mut batch = Batch::default();
+            for _ in 0..8 * MIB / value_bytes {
+                batch.put(engine_api::Table::Key, "k", vec![0; value_bytes as usize]);
+            }
+            RESERVE.shortfall(&batch, disk(1000, free), pages).needed > 0
+        };
+        let (none, small) = (FreePages::default(), usage(0, 0, 100).pages);
+        assert!(lacks(1024, 20, none) && !lacks(1024, 22, none) && !lacks(1024, 2, small));
+        assert!(lacks(1024, 0, small) && lacks(1024, 6, for_large_values(100)));
+        assert!(!lacks(4096, 6, for_large_values(100)));
+        assert!(lacks(4096, 6, FreePages { bytes: 100 * MIB, ..for_large_values(0) }));
+        assert!(lacks(1024, 6, FreePages { bytes: 100 * MIB, ..for_large_values(0) }));
+    }
+
+    #[test]
+    fn a_compaction_wants_a_page_for_each_delete_but_does_not_wait_for_it() {
+        let mut batch = Batch::default();
+        (0..5000).for_each(|_| batch.delete(engine_api::Table::Key, vec![0; 17]));
+        let Shortfall { needed, wanted } =
+            RESERVE.shortfall(&batch, disk(1000, 10), FreePages::default());
+        assert!(needed == 0 && wanted > 10 * MIB);
+    }
+
+    #[test]
+    fn a_packed_row_takes_its_share_of_a_page_or_whole_pages() {
+        assert_eq!([68, 1500, 2000, 5000].map(packed_row_bytes), [114, 2048, 4096, 8192]);
     }
 
     #[test]
     fn a_small_disk_with_little_data_is_low_but_not_short() {
         let small = usage(48, 30, 0);
-        assert!(RESERVE.is_low(small.wal, false) && !RESERVE.is_short(small, false));
-        let freed = usage(2000, 700, 0).wal;
+        assert!(RESERVE.is_low(small.data, false) && !RESERVE.is_short(small, false));
+        let freed = disk(2000, 700);
         assert!(RESERVE.is_low(freed, true) && !RESERVE.is_low(freed, false));
     }
 

@@ -32,6 +32,7 @@ pub mod repair;
 pub mod request_summary;
 pub mod revision_times;
 pub mod snap;
+pub mod space_account;
 pub mod types;
 pub mod v2;
 pub mod validate;

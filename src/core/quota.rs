@@ -6,8 +6,8 @@
 //! defragmentation frees.
 //!
 //! A member lifts the NOSPACE alarm that it raised once both sizes are below 90 % of their limits.
-//! This module decides when, and the monitor proposes the request. An alarm that somebody else
-//! raised for the member's ID stays.
+//! `space_account/` combines that with the disks. An alarm that somebody else raised for the
+//! member's ID stays.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -74,8 +74,8 @@ impl Limit {
                  inside the file counts as well"
             }
             Limit::Disk => {
-                "remove other files from the disk, or delete keys, compact (etcdctl compact REVISION) and \
-                 defragment (etcdctl defrag)"
+                "remove other files from the disk, or delete keys and compact (etcdctl compact \
+                 REVISION); `quorate ctl doctor` says which helps"
             }
         }
     }
@@ -202,6 +202,11 @@ impl Recovery {
         self.own |= raised;
         self.in_force = in_force;
         self.own && in_force && is_back
+    }
+
+    /// Whether the alarm is active, and somebody else has raised it.
+    pub fn is_foreign(&self) -> bool {
+        self.in_force && !self.own
     }
 }
 

@@ -30,8 +30,25 @@ pub fn target(
     call_timeout: Duration,
     backup: Option<Backup>,
 ) -> Result<Target, Failure> {
-    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
     let options = Options { call_timeout: Some(call_timeout), ..globals.access()?.options };
+    target_with(globals, options, metrics, backup)
+}
+
+/// Like [`target`], but each survey lets the members prove a write on their disks.
+pub fn probing_target(globals: &Globals, metrics: MetricsUrls) -> Result<Target, Failure> {
+    let call_timeout = Some(globals.command_timeout);
+    let mut options = Options { call_timeout, ..globals.access()?.options };
+    options.headers.insert(quorate_proto::PROBE_DISKS, http::HeaderValue::from_static("true"));
+    target_with(globals, options, metrics, None)
+}
+
+fn target_with(
+    globals: &Globals,
+    options: Options,
+    metrics: MetricsUrls,
+    backup: Option<Backup>,
+) -> Result<Target, Failure> {
+    let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
     Target::new(options, endpoints, metrics.metrics_urls, backup)
         .map_err(|error| Failure::arguments(error.to_string()))
 }

@@ -19,6 +19,13 @@ pub mod methods;
 
 pub use key_value::{KeyValue, KeyValueBytes};
 
+/// With this header, `Status` first proves a write on each disk of a Quorate member.
+#[doc(hidden)]
+pub const PROBE_DISKS: &str = "quorate-probe-disks";
+/// The beginning of the error that the response has if that fails.
+#[doc(hidden)]
+pub const PROBE_FAILED: &str = "the probe of the disks has failed: ";
+
 /// Stored keys and values, watch events (`mvccpb`).
 pub mod mvccpb {
     pub use crate::key_value::{KeyValue, KeyValueBytes};

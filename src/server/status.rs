@@ -219,6 +219,28 @@ pub fn cannot_defragment(engine: &str) -> Status {
     ))
 }
 
+/// A defragmentation needs `bytes` for its copy, and only `room` can be spared.
+pub fn no_room_to_defragment(bytes: u64, room: u64) -> Status {
+    Status::resource_exhausted(format!(
+        "cannot defragment: the copy needs {} MiB, and the disk can spare {} MiB; delete keys and \
+         compact first, or make room on the disk",
+        bytes.div_ceil(1 << 20),
+        room >> 20
+    ))
+}
+
+/// The disks have room for the tombstones of only `fit` of a delete's `keys` keys.
+pub fn no_room_to_delete(keys: u64, fit: u64) -> Status {
+    let advice = match fit {
+        0 => "compact first, or make room on the disks",
+        _ => "delete at most that many, compact, and repeat",
+    };
+    Status::resource_exhausted(format!(
+        "{}: the disks have room to delete {fit} of these {keys} keys; {advice}",
+        no_space().message()
+    ))
+}
+
 /// Translates an error from tonic into the code and text that etcd's gRPC library uses. Returns
 /// `None` if the two agree, and for all other errors.
 pub fn in_etcds_words(status: &Status) -> Option<Status> {

@@ -8,6 +8,8 @@ use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
 use super::disk::{DiskFile, OpenMode, SharedDisk};
+use crate::FileError;
+use crate::reserve_file::{allocated_bytes, free_at_once};
 use quorate_core::mvcc::saved_index::{SavedIndex, SavedIndexError};
 
 /// The location of a saved index.
@@ -31,6 +33,16 @@ impl IndexFile {
     /// The path of the file.
     pub fn path(&self) -> &Path {
         &self.path
+    }
+
+    /// The disk space that the file takes.
+    pub fn bytes(&self) -> u64 {
+        allocated_bytes(&*self.disk, &self.path)
+    }
+
+    /// Removes the file, and frees its space at once.
+    pub fn remove(&self) -> Result<(), FileError> {
+        free_at_once(&*self.disk, &self.path)
     }
 
     /// Reads the index. Returns `None` if there is no file.

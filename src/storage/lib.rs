@@ -34,6 +34,7 @@ pub mod spool;
 #[cfg(any(test, feature = "test-support"))]
 pub mod test_support;
 pub mod times_file;
+pub mod volumes;
 pub mod wal;
 
 /// A failed file operation, with its path.

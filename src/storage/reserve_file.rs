@@ -1,12 +1,15 @@
-//! A ballast file that reserves disk space, so that a member whose disk is full can start.
+//! A ballast file that reserves disk space, so that a member whose disk is full can go on.
 //!
-//! The file exists only while the disk is low on space. Until then, the WAL's spare segment serves
+//! The file exists only on a disk with little free space. On others, the WAL's spare segment serves
 //! the same purpose.
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use crate::FileError;
-use crate::disk::{Disk, OpenMode, SharedDisk};
+use crate::disk::{Disk, DiskFile, OpenMode, SharedDisk};
+
+const CHUNK_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Debug)]
 pub struct ReserveFile {
@@ -15,34 +18,50 @@ pub struct ReserveFile {
 }
 
 impl ReserveFile {
-    pub fn of_data(disk: SharedDisk, data_dir: &Path) -> Self {
-        ReserveFile { disk, path: data_dir.join("member/reserve") }
+    pub(crate) fn new(disk: SharedDisk, path: PathBuf) -> Self {
+        ReserveFile { disk, path }
     }
 
-    /// Returns the reserve file for the WAL, or `None` unless the WAL is on a separate file system.
-    pub fn of_wal(disk: SharedDisk, data_dir: &Path, wal_dir: &Path) -> Option<Self> {
-        let device = |dir: &Path| Some(disk.locate(dir).ok()??.device);
-        let is_apart = device(&data_dir.join("member"))? != device(wal_dir)?;
-        is_apart.then(|| ReserveFile { disk, path: wal_dir.join("reserve.tmp") })
+    /// The disk space that the file holds. 0 if it is missing, or has only a hole.
+    pub fn bytes(&self) -> u64 {
+        allocated_bytes(&*self.disk, &self.path)
     }
 
-    pub fn exists(&self) -> bool {
-        self.disk.exists(&self.path).unwrap_or(false)
-    }
-
-    /// Creates the file and allocates `bytes` for it. The file is removed if the allocation fails.
+    /// Creates the file and takes `bytes` for it. The file is removed if that fails.
     pub fn create(&self, bytes: u64) -> Result<(), FileError> {
         let file = self.disk.open(&self.path, OpenMode::Truncate);
-        let allocated = file.map_err(FileError::at("create", &self.path))?.allocate(bytes);
-        if allocated.is_err() {
+        let taken = take_space(&*file.map_err(FileError::at("create", &self.path))?, bytes);
+        if taken.is_err() {
             self.remove()?;
         }
-        allocated.map_err(FileError::at("allocate", &self.path))
+        taken.map_err(FileError::at("allocate", &self.path))
     }
 
     pub fn remove(&self) -> Result<(), FileError> {
         free_at_once(&*self.disk, &self.path)
     }
+}
+
+/// ext3 and older NFS cannot preallocate, and ZFS only reports that it has. There the file is
+/// filled with bytes that do not compress.
+fn take_space(file: &dyn DiskFile, bytes: u64) -> io::Result<()> {
+    file.allocate(bytes)?;
+    if file.allocated_bytes()? >= bytes {
+        return Ok(());
+    }
+    let (mut random, mut chunk) = (fastrand::Rng::with_seed(0), vec![0; CHUNK_BYTES as usize]);
+    for at in (0..bytes).step_by(chunk.len()) {
+        random.fill(&mut chunk);
+        file.write_at(&chunk[..CHUNK_BYTES.min(bytes - at) as usize], at)?;
+    }
+    file.sync_data()?;
+    file.forget();
+    Ok(())
+}
+
+/// The disk space of the file at `path`, or 0 if it cannot be examined.
+pub(crate) fn allocated_bytes(disk: &dyn Disk, path: &Path) -> u64 {
+    disk.open(path, OpenMode::Read).and_then(|file| file.allocated_bytes()).unwrap_or(0)
 }
 
 /// Removes a file and frees its space immediately, if it exists and no process has locked it. A

@@ -25,6 +25,7 @@ use std::collections::VecDeque;
 use std::ops::Range;
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::{Durability, EngineError};
 use parking_lot::{Mutex, MutexGuard};
@@ -34,7 +35,7 @@ use redb::{
 
 pub(crate) use self::file::{ValueFile, any_filled, path, paths};
 pub(crate) use self::pointer::Pointer;
-use self::pointer::{SECTOR, sectors};
+use self::pointer::{LONG, SECTOR, sectors};
 use self::space::FreeList;
 use crate::store::DbPath;
 
@@ -58,6 +59,9 @@ pub(crate) struct Values {
     /// The pin shared by all views created since the last removal.
     hold: Mutex<ReadPin>,
     allocator: Mutex<Allocator>,
+    /// The bytes of the sectors that hold live values. It is kept outside `allocator`, which is
+    /// locked for a whole commit.
+    live_bytes: AtomicU64,
 }
 
 /// Tracks free space, and space that is waiting to become free.
@@ -68,6 +72,8 @@ struct Allocator {
     removals: VecDeque<(ReadPin, Vec<Range<u64>>)>,
     /// How many of the `removals` are durable.
     durable: usize,
+    /// The bytes of all `removals`.
+    removed_bytes: u64,
 }
 
 impl Allocator {
@@ -79,7 +85,10 @@ impl Allocator {
                 self.removals.pop_front_if(|(hold, _)| Arc::get_mut(&mut hold.0).is_some())
         {
             self.durable -= 1;
-            removed.into_iter().for_each(|bytes| self.space.free(bytes));
+            for bytes in removed {
+                self.removed_bytes -= bytes.end - bytes.start;
+                self.space.free(bytes);
+            }
         }
     }
 }
@@ -95,8 +104,26 @@ impl Values {
     ) -> Result<Self, EngineError> {
         let space = read_space(read, place)?;
         let file = ValueFile::open(data, number, space.end())?;
-        let allocator = Mutex::new(Allocator { space, removals: VecDeque::new(), durable: 0 });
-        Ok(Values { number, file, hold: Mutex::default(), allocator })
+        let live_bytes = AtomicU64::new(space.taken());
+        let allocator = Mutex::new(Allocator {
+            space,
+            removals: VecDeque::new(),
+            durable: 0,
+            removed_bytes: 0,
+        });
+        Ok(Values { number, file, hold: Mutex::default(), allocator, live_bytes })
+    }
+
+    /// `size` and `used` are those of both files, and `used` assumes full pages.
+    pub(crate) fn state(&self, size: u64, used: u64) -> engine_api::ValueFile {
+        let (length, live) = (self.file.length(), self.live_bytes.load(Ordering::Relaxed));
+        // redb merges a page only once less than a third of it is used.
+        let pages_max = 3 * used.saturating_sub(live);
+        engine_api::ValueFile {
+            value_bytes_min: LONG,
+            free_bytes: length.saturating_sub(live),
+            other_free_bytes: size.saturating_sub(length + pages_max),
+        }
     }
 
     pub(crate) fn hold(&self) -> ReadPin {
@@ -261,10 +288,14 @@ impl<'e> Edit<'e> {
     pub(crate) fn committed(mut self, durability: Durability) {
         if !self.removed.is_empty() {
             let hold = std::mem::take(&mut *self.values.hold.lock());
+            let freed: u64 = self.freed.iter().map(|bytes| bytes.end - bytes.start).sum();
+            self.allocator.removed_bytes += freed;
             self.allocator.removals.push_back((hold, std::mem::take(&mut self.freed)));
         }
         if durability == Durability::Durable {
             self.allocator.durable = self.allocator.removals.len();
         }
+        let live_bytes = self.allocator.space.taken().saturating_sub(self.allocator.removed_bytes);
+        self.values.live_bytes.store(live_bytes, Ordering::Relaxed);
     }
 }

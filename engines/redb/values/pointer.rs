@@ -6,7 +6,7 @@ use twox_hash::XxHash3_64;
 
 /// Values of at least this length go to the value file. redb would give each its own page, rounded
 /// up to a power of two.
-const LONG: usize = 2 << 10;
+pub(super) const LONG: usize = 2 << 10;
 
 /// The unit of allocation. Only values of the same write share a sector, so a torn write cannot
 /// damage an older value.

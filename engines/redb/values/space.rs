@@ -11,6 +11,8 @@ pub(super) struct FreeList {
     gaps: BTreeMap<u64, u64>,
     /// The gaps again, as `(length, start)`, for lookups by length.
     by_length: BTreeSet<(u64, u64)>,
+    /// The length of all gaps.
+    gap_bytes: u64,
     end: u64,
 }
 
@@ -18,6 +20,11 @@ impl FreeList {
     /// Where the last value ends.
     pub(super) fn end(&self) -> u64 {
         self.end
+    }
+
+    /// The bytes that are allocated.
+    pub(super) fn taken(&self) -> u64 {
+        self.end - self.gap_bytes
     }
 
     /// Marks `bytes` as allocated. The range must lie after all earlier allocations.
@@ -79,6 +86,7 @@ impl FreeList {
         if start < end {
             self.gaps.insert(start, end - start);
             self.by_length.insert((end - start, start));
+            self.gap_bytes += end - start;
         }
     }
 
@@ -86,6 +94,7 @@ impl FreeList {
     fn remove_gap(&mut self, start: u64) -> u64 {
         let length = self.gaps.remove(&start).unwrap_or(0);
         self.by_length.remove(&(length, start));
+        self.gap_bytes -= length;
         start + length
     }
 }

@@ -47,7 +47,7 @@ use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 pub use self::attach::{RESTORED_FILE, Restored};
-pub use self::snapshot::{SnapshotWriter, SpooledSnapshot};
+pub use self::snapshot::{MEMORY_BYTES, SnapshotWriter, SpooledSnapshot};
 pub use self::tap::Tap;
 use crate::error::BackupError;
 use crate::frame::Encoder;

@@ -21,7 +21,7 @@ use crate::payload::{Rows, V2_TABLE};
 /// The target size of an uncompressed payload. A large row can exceed it.
 const FRAME_BYTES: usize = 1 << 20;
 /// A snapshot up to this size stays in memory.
-const MEMORY_BYTES: u64 = 8 << 20;
+pub const MEMORY_BYTES: u64 = 8 << 20;
 
 enum Part {
     Memory(Bytes),

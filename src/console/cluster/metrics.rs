@@ -36,6 +36,9 @@ const GAUGES: [(&str, &str); 10] = [
     ("admissionWaiting", "quorate_admission_waiting"),
 ];
 
+/// File systems of equal size are distinct if their free space differs by more than this.
+const APART_BYTES: f64 = (16 << 20) as f64;
+
 const HISTOGRAMS: [(&str, &str); 4] = [
     ("walFsync", "etcd_disk_wal_fsync_duration_seconds"),
     ("commit", "etcd_disk_backend_commit_duration_seconds"),
@@ -79,7 +82,10 @@ pub(super) struct Signs {
     pub physical_quota: Option<f64>,
     /// `None` for etcd and release 0.4.0, which do not report it.
     pub disk: Option<Disk>,
+    /// Whether either disk is stalled or full, and whether that of the engine is stalled.
     pub disk_stalled: bool,
+    pub data_disk_stalled: bool,
+    pub has_probed_disks: bool,
     pub wal_lag_seconds: f64,
     /// The number of committed entries that are not in the member's WAL yet.
     pub unsynced_entries: u64,
@@ -128,15 +134,52 @@ impl Limits {
     }
 }
 
-/// The file system of a member's data directory, in bytes.
+/// The file systems of a member.
 #[derive(Clone, Copy)]
 pub(super) struct Disk {
-    pub size: f64,
-    /// The free space here or on the WAL's file system, whichever is less.
-    pub free: f64,
-    /// How much can be written before the member is short of space.
+    pub data: Volume,
+    /// `None` if the WAL is on the file system of the data.
+    pub wal: Option<Volume>,
+    /// How many bytes can be written before the member is short of space.
     pub room: f64,
+    /// The largest copy that a defragmentation may make. Release 0.5.0 does not report it.
+    pub copy_room: Option<f64>,
     pub is_short: bool,
+    /// Whether a write waits for space.
+    pub is_waiting: bool,
+}
+
+#[derive(Clone, Copy, PartialEq)]
+pub(super) struct Volume {
+    pub size: f64,
+    pub free: f64,
+    pub free_inodes: Option<f64>,
+}
+
+impl Disk {
+    fn read(page: &Page<'_>) -> Option<Self> {
+        let volume = |dir| {
+            let of =
+                |name| Some(page.named(name).iter().find(|it| it.label("dir") == Some(dir))?.value);
+            Some(Volume {
+                size: of("quorate_disk_size_bytes")?,
+                free: of("quorate_disk_free_bytes")?,
+                free_inodes: of("quorate_disk_free_inodes").filter(|inodes| *inodes >= 0.0),
+            })
+        };
+        let data = volume("data")?;
+        // The two figures of one file system can be from different moments.
+        let is_apart =
+            |wal: &Volume| wal.size != data.size || (wal.free - data.free).abs() > APART_BYTES;
+        Some(Disk {
+            data,
+            wal: volume("wal").filter(is_apart),
+            room: page.sum("quorate_disk_room_bytes").filter(|room| *room >= 0.0)?,
+            copy_room: page.sum("quorate_disk_copy_room_bytes").filter(|room| *room >= 0.0),
+            is_short: page.sum("quorate_disk_short") == Some(1.0),
+            is_waiting: page.sum("quorate_disk_waiting") == Some(1.0),
+        })
+    }
 }
 
 pub(super) struct InvalidCertificate {
@@ -222,16 +265,6 @@ impl Metrics {
         let reconnectable = page.named("quorate_peer_reconnectable").iter();
         let reconnectable =
             reconnectable.filter_map(|it| Some((Id::parse(it.label("To")?)?, it.value > 0.0)));
-        let disk = || {
-            let sizes = page.named("quorate_disk_size_bytes").iter();
-            let frees = page.named("quorate_disk_free_bytes").iter();
-            Some(Disk {
-                size: sizes.into_iter().find(|it| it.label("dir") == Some("data"))?.value,
-                free: frees.map(|it| it.value).min_by(f64::total_cmp)?,
-                room: page.sum("quorate_disk_room_bytes").filter(|room| *room >= 0.0)?,
-                is_short: is_set("quorate_disk_short"),
-            })
-        };
         let histograms = HISTOGRAMS.iter();
         Metrics {
             product: if is_quorate { "quorate" } else { "etcd" },
@@ -276,8 +309,10 @@ impl Metrics {
                 physical_share: positive("quorate_quota_physical_bytes")
                     .map_or(0.0, |quota| number("quorate_db_physical_bytes") / quota),
                 physical_quota: positive("quorate_quota_physical_bytes"),
-                disk: disk(),
+                disk: Disk::read(&page),
                 disk_stalled: is_set("quorate_disk_stalled"),
+                data_disk_stalled: is_set("quorate_data_disk_stalled"),
+                has_probed_disks: is_set("quorate_disk_probes_total"),
                 wal_lag_seconds: number("quorate_wal_lag_seconds"),
                 unsynced_entries: number("quorate_wal_unsynced_entries") as u64,
                 data_differs: is_set("quorate_member_diverged") || is_set("quorate_members_differ"),

@@ -47,6 +47,9 @@ pub struct Cluster {
     /// The bytes of all current keys and values, if they were counted.
     #[serde(skip)]
     live_bytes: Option<u64>,
+    /// Whether the members were asked to probe their disks.
+    #[serde(skip)]
+    is_probed: bool,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
@@ -166,6 +169,7 @@ impl Cluster {
         let (health, mut found) = health::judge(self);
         found.extend(problems::of(self));
         found.sort_by_key(|problem| problem.severity);
+        problems::compact_once(&mut found);
         (self.health, self.problems) = (health, found);
     }
 

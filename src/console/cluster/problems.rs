@@ -67,6 +67,14 @@ pub(super) fn critical(title: impl Into<String>, advice: impl Into<String>) -> P
     Problem { severity: Severity::Critical, ..warning(title, advice) }
 }
 
+/// Leaves a compaction only to the first problem that advises it, because a second one would fail.
+pub(super) fn compact_once(problems: &mut [Problem]) {
+    let mut is_first = true;
+    for problem in problems {
+        problem.commands.retain(|words| words[0] != "compaction" || std::mem::take(&mut is_first));
+    }
+}
+
 pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::from_iter(of_backup(cluster).into_iter().chain(of_versions(cluster)));
     found.extend(trends::of(cluster));
@@ -187,14 +195,14 @@ fn of_audit_log(name: &str, signs: &Signs, now: f64) -> Option<Problem> {
 fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>) {
     found.extend(of_audit_log(name, &metrics.signs, now));
     if let Some((disk, quota)) = metrics.signs.disk.zip(metrics.signs.physical_quota)
-        && disk.size < quota
+        && disk.data.size < quota
     {
         found.push(warning(
             format!("The disk of {name} is smaller than its quotas need"),
             format!(
                 "It has {:.0} MiB, and the engine's files may grow to {:.0} MiB. Enlarge it, or \
                  lower --quota-backend-bytes and --quota-physical-bytes.",
-                disk.size / MIB,
+                disk.data.size / MIB,
                 quota / MIB
             ),
         ));
@@ -314,6 +322,10 @@ mod tests {
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),
             (&format!("{expiry} 1000100"), &format!("{certificate} expires within a day")),
             ("quorate_disk_stalled 1", "The WAL disk of m1 is stalled"),
+            (
+                "quorate_disk_stalled 1\nquorate_data_disk_stalled 1",
+                "The data disk of m1 is stalled",
+            ),
             ("quorate_wal_lag_seconds 0.2", "The WAL disk of m1 is 200 ms behind the quorum"),
             (&format!("{disk}\nquorate_disk_room_bytes 14"), "The disk of m1 is nearly full"),
             (

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{join_all, select_ok};
 use quorate_client::methods;
-use quorate_proto::{etcdserverpb as pb, quoratepb};
+use quorate_proto::{PROBE_DISKS, etcdserverpb as pb, quoratepb};
 use tokio::time::{sleep, timeout};
 
 use super::metrics::Certificate;
@@ -62,6 +62,9 @@ async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
         problems: Vec::new(),
         endpoints: roster.endpoints.clone(),
         live_bytes: None,
+        is_probed: visitor.peers.as_ref().is_ok_and(|peers| {
+            peers.connections.dialer().options().headers.contains_key(PROBE_DISKS)
+        }),
     };
     cluster.judge();
     cluster

@@ -53,6 +53,7 @@ pub fn sound(size: u64, metrics: &str) -> Cluster {
         problems: Vec::new(),
         endpoints: Vec::new(),
         live_bytes: None,
+        is_probed: false,
     };
     agree(&mut cluster);
     cluster

@@ -20,6 +20,8 @@ pub enum ReconfigError {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub enum Connectivity {
     None,
+    /// The member has reported that its disk is stalled. This can also be the deciding member.
+    Stalled,
     /// The connection is younger than [`STABLE_AFTER`].
     Recent,
     /// The connection has been up for 5 s without interruption, or the member is the deciding
@@ -49,7 +51,11 @@ fn started(members: &Membership, but: Option<MemberId>) -> usize {
 
 fn stable(members: &Membership, contact: impl Fn(MemberId) -> Connectivity) -> usize {
     voters(members)
-        .filter(|m| m.id == members.local.0 || contact(MemberId(m.id)) == Connectivity::Stable)
+        .filter(|m| match contact(MemberId(m.id)) {
+            Connectivity::Stable => true,
+            Connectivity::Stalled => false,
+            Connectivity::None | Connectivity::Recent => m.id == members.local.0,
+        })
         .count()
 }
 
@@ -96,6 +102,11 @@ pub fn may_remove(
     // Removing a member that is down takes no active voter away.
     if id != members.local && contact(id) == Connectivity::None {
         return Ok(());
+    }
+    // A member whose engine is stalled still votes, so the others must have a quorum without it.
+    if contact(id) == Connectivity::Stalled {
+        let has_quorum = stable(members, contact) >= quorum(left);
+        return if has_quorum { Ok(()) } else { Err(ReconfigError::Unhealthy) };
     }
     let active = stable(members, contact).saturating_sub(1);
     if active < 1 + now.saturating_sub(1) / 2 {
@@ -201,11 +212,12 @@ mod tests {
         members
     }
 
-    /// The contact of each member: `S` is stable, `R` recent, `-` no connection.
+    /// The contact of each member: `S` is stable, `R` recent, `H` hung, `-` no connection.
     fn contact(text: &str) -> impl Fn(MemberId) -> Connectivity + '_ {
         |id| match text.as_bytes().get(id.0 as usize - 1) {
             Some(b'S') => Connectivity::Stable,
             Some(b'R') => Connectivity::Recent,
+            Some(b'H') => Connectivity::Stalled,
             _ => Connectivity::None,
         }
     }
@@ -228,6 +240,8 @@ mod tests {
             ("sss", "-SS", Ok(()), Ok(())),
             ("sss", "-S-", UNHEALTHY, UNHEALTHY),
             ("sss", "-SR", UNHEALTHY, UNHEALTHY),
+            ("sss", "-SH", UNHEALTHY, UNHEALTHY),
+            ("sss", "HSS", UNHEALTHY, UNHEALTHY),
             ("ssn", "-SS", STARTED, Ok(())),
             // Five voters need three.
             ("ssss", "-SS-", Ok(()), Ok(())),
@@ -263,6 +277,11 @@ mod tests {
             ("sss", "-S-", 1, UNHEALTHY),
             ("sss", "-S-", 3, Ok(())),
             ("sss", "-RS", 2, UNHEALTHY),
+            ("sss", "-SH", 2, UNHEALTHY),
+            ("sss", "-SH", 3, Ok(())),
+            ("sss", "-H-", 2, UNHEALTHY),
+            ("sss", "HSS", 2, UNHEALTHY),
+            ("sss", "HSS", 1, Ok(())),
             ("ssn", "-S-", 3, Ok(())),
             ("ssn", "-S-", 2, STARTED),
             ("sssss", "-SSS-", 2, Ok(())),

@@ -143,12 +143,14 @@ pub struct LeaseTable {
     ttl_min: i64,
     leases: OrdMap<LeaseId, Arc<Lease>>,
     attached: OrdMap<Bytes, LeaseId>,
+    /// The length of all keys in `attached`.
+    attached_bytes: u64,
 }
 
 impl LeaseTable {
     /// An empty table that grants at least `ttl_min` seconds: see [`min_ttl`].
     pub fn new(ttl_min: i64) -> Self {
-        LeaseTable { ttl_min, leases: OrdMap::new(), attached: OrdMap::new() }
+        LeaseTable { ttl_min, leases: OrdMap::new(), attached: OrdMap::new(), attached_bytes: 0 }
     }
 
     /// Seconds that a lease is granted at least.
@@ -186,6 +188,7 @@ impl LeaseTable {
         let keys: Vec<Bytes> = lease.keys().cloned().collect();
         for key in &keys {
             self.attached.remove(key);
+            self.attached_bytes -= key.len() as u64;
         }
         Ok(keys)
     }
@@ -208,8 +211,9 @@ impl LeaseTable {
         // as long as the lease lives.
         let key = Bytes::copy_from_slice(key);
         Arc::make_mut(lease).keys.insert(key.clone());
-        if let Some(before) = before {
-            self.drop_key(before, &key);
+        match before {
+            Some(before) => self.drop_key(before, &key),
+            None => self.attached_bytes += key.len() as u64,
         }
         self.attached.insert(key, id);
         Ok(())
@@ -221,6 +225,7 @@ impl LeaseTable {
         // that a reader shares.
         let id = self.lease_of(key)?;
         self.attached.remove(key);
+        self.attached_bytes -= key.len() as u64;
         self.drop_key(id, key);
         Some(id)
     }
@@ -253,6 +258,11 @@ impl LeaseTable {
     /// The number of keys that are attached to any lease.
     pub fn attached_count(&self) -> usize {
         self.attached.len()
+    }
+
+    /// The length of all keys that are attached to any lease.
+    pub fn attached_bytes(&self) -> u64 {
+        self.attached_bytes
     }
 
     /// The keys attached to any lease, ascending.

@@ -1,14 +1,17 @@
 //! Estimates the work and the reply size of a write before it is proposed.
 
+use std::ops::Bound;
+
 use bytes::Bytes;
 use prost::Message as _;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use super::Snapshot;
 use super::query::Query;
+use super::{KeyRange, Snapshot};
 use crate::admission::Cost;
 use crate::command::Command;
+use crate::disk_space::tombstone_bytes;
 
 /// A reply with at most this many rows is not measured in advance. The limit is high enough for
 /// compare-and-swap and lock transactions.
@@ -39,6 +42,69 @@ fn txn_keys(txn: &pb::TxnRequest, store: &Snapshot) -> usize {
     let compared =
         txn.compare.iter().map(|compare| store.keys_in(&compare.key, &compare.range_end));
     compared.sum::<usize>() + branch(&txn.success).max(branch(&txn.failure))
+}
+
+/// The keys that a write deletes, and the disk space of their tombstones.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+pub struct Tombstones {
+    pub bytes: u64,
+    pub keys: u64,
+}
+
+/// Returns the tombstones of a delete or transaction if it were applied to `store`. A transaction
+/// is charged for its more expensive branch. This visits each deleted key.
+pub fn tombstones(command: &Command, store: &Snapshot) -> Tombstones {
+    match command {
+        Command::DeleteRange(delete) => delete_tombstones(delete, store),
+        Command::Txn(txn) => txn_tombstones(txn, store),
+        _ => Tombstones::default(),
+    }
+}
+
+/// Whether a write can delete more keys than it names.
+pub fn deletes_range(command: &Command) -> bool {
+    fn in_txn(txn: &pb::TxnRequest) -> bool {
+        txn.success.iter().chain(&txn.failure).any(|op| match &op.request {
+            Some(Op::RequestDeleteRange(delete)) => !delete.range_end.is_empty(),
+            Some(Op::RequestTxn(nested)) => in_txn(nested),
+            _ => false,
+        })
+    }
+    match command {
+        Command::DeleteRange(delete) => !delete.range_end.is_empty(),
+        Command::Txn(txn) => in_txn(txn),
+        _ => false,
+    }
+}
+
+fn delete_tombstones(delete: &pb::DeleteRangeRequest, store: &Snapshot) -> Tombstones {
+    let (mut keys, mut bytes) = (0, 0);
+    let mut count = |key: &[u8]| (keys, bytes) = (keys + 1, bytes + key.len() as u64);
+    match KeyRange::of(&delete.key, &delete.range_end) {
+        Some(KeyRange { from, to }) => {
+            let (from, at) = (Bound::Included(from), store.revision());
+            store.index().visit_live(from, to, at, usize::MAX, |key, _| {
+                count(key);
+                true
+            });
+        }
+        None if store.find(&delete.key, store.revision()).is_some() => count(&delete.key),
+        None => {}
+    }
+    Tombstones { keys, bytes: tombstone_bytes(keys, bytes) }
+}
+
+fn txn_tombstones(txn: &pb::TxnRequest, store: &Snapshot) -> Tombstones {
+    let add = |sum: Tombstones, op: &pb::RequestOp| {
+        let more = match &op.request {
+            Some(Op::RequestDeleteRange(delete)) => delete_tombstones(delete, store),
+            Some(Op::RequestTxn(nested)) => txn_tombstones(nested, store),
+            _ => return sum,
+        };
+        Tombstones { keys: sum.keys + more.keys, bytes: sum.bytes + more.bytes }
+    };
+    let branch = |ops: &[pb::RequestOp]| ops.iter().fold(Tombstones::default(), add);
+    branch(&txn.success).max(branch(&txn.failure))
 }
 
 /// Returns a query for all rows that a write's reply may contain, in either branch of a

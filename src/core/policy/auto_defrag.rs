@@ -1,8 +1,9 @@
 //! Decides when a member defragments by itself (`--auto-defrag`).
 //!
-//! It does so if a quarter of the file can be freed and the space is needed, or if a large file has
-//! been mostly free for half an hour. Under steady traffic, compactions free pages that the next
-//! writes reuse, and a defragmentation would gain nothing.
+//! It does so if a quarter of the file is free and the space is needed, or if a large file is
+//! mostly free. Under steady traffic, compactions free pages that the next writes reuse, and a
+//! defragmentation would gain nothing. So pages count as free only after half an hour without use,
+//! unless NOSPACE is raised.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -40,14 +41,10 @@ pub struct AutoDefrag {
     /// The samples of `used` in the last [`MEMORY_MS`].
     uses: VecDeque<(Uptime, u64)>,
     started: Uptime,
-    /// The size of the file, and its lowest usage since it reached that size.
-    trough: (u64, u64),
-    /// The last time at which writes had refilled a quarter of the file.
-    reused: Option<Uptime>,
-    /// Whether the file has grown since startup. If not, its earlier usage is unknown.
-    has_grown: bool,
     not_before: Uptime,
     pause_ms: u64,
+    /// Whether the last run has gained a tenth of the file.
+    has_gained: bool,
 }
 
 impl AutoDefrag {
@@ -55,51 +52,39 @@ impl AutoDefrag {
         AutoDefrag {
             uses: VecDeque::new(),
             started: now,
-            trough: (0, 0),
-            reused: None,
-            has_grown: false,
             not_before: now,
             pause_ms: PAUSE_MS,
+            has_gained: false,
         }
     }
 
     /// Takes a sample, and returns whether a defragmentation is due.
     pub fn is_due(&mut self, sample: Sample) -> bool {
-        let Sample { now, file, used, .. } = sample;
-        self.note(sample);
-        let is_near_quota =
-            sample.physical_quota.is_some_and(|quota| file > quota / 100 * QUOTA_PERCENT);
-        let may_have_reused = self.reused.or((!self.has_grown).then_some(self.started));
-        let is_steady = may_have_reused.is_some_and(|at| now.since_ms(at) < MEMORY_MS);
-        let is_needed = (is_near_quota || sample.is_disk_short)
-            && file.saturating_sub(used) >= file / 4
-            && (!is_steady || sample.are_writes_refused);
-        let peak = self.uses.iter().map(|(_, used)| *used).max().unwrap_or(used);
-        let is_idle =
-            file > FILE_BYTES_MIN && file / 2 > peak && now.since_ms(self.started) >= MEMORY_MS;
-        let fits = sample.copy_bytes_max.is_none_or(|max| used.saturating_add(used / 4) <= max);
-        (is_needed || is_idle) && fits && now >= self.not_before
-    }
-
-    fn note(&mut self, Sample { now, file, used, .. }: Sample) {
+        let Sample { now, file, used, are_writes_refused, .. } = sample;
         while self.uses.pop_front_if(|(at, _)| now.since_ms(*at) > MEMORY_MS).is_some() {}
         self.uses.push_back((now, used));
-        // A file whose free pages are being reused may still grow a little, so slight growth is
-        // ignored.
-        let (size, least) = self.trough;
-        let has_grown = file > size.saturating_add(size / 8);
-        self.has_grown |= has_grown && size > 0;
-        self.trough = if has_grown || file < size { (file, used) } else { (size, least.min(used)) };
-        if used - self.trough.1 >= file / 4 && file > 0 {
-            (self.reused, self.trough) = (Some(now), (file, used));
-        }
+        let peak = match now.since_ms(self.started) {
+            // What the file held before the start is unknown.
+            ..MEMORY_MS => file,
+            _ => self.uses.iter().map(|(_, used)| *used).max().unwrap_or(used),
+        };
+        let is_near_quota =
+            sample.physical_quota.is_some_and(|quota| file > quota / 100 * QUOTA_PERCENT);
+        let kept = if are_writes_refused { used } else { peak };
+        let is_needed = (is_near_quota || sample.is_disk_short)
+            && file.saturating_sub(kept) >= file.div_ceil(4);
+        let is_idle = file > FILE_BYTES_MIN && file / 2 > peak;
+        let fits = sample.copy_bytes_max.is_none_or(|max| used <= max);
+        let is_paused = now < self.not_before && !(are_writes_refused && self.has_gained);
+        (is_needed || is_idle) && fits && !is_paused
     }
 
     /// Records that a defragmentation has finished or failed. `before` and `after` are the file's
     /// sizes in bytes.
     pub fn finished(&mut self, now: Uptime, before: u64, after: u64) {
-        let has_gained = before.saturating_sub(after) >= before / 10;
-        self.pause_ms = if has_gained { PAUSE_MS } else { (2 * self.pause_ms).min(PAUSE_MAX_MS) };
+        self.has_gained = before.saturating_sub(after) >= before / 10;
+        self.pause_ms =
+            if self.has_gained { PAUSE_MS } else { (2 * self.pause_ms).min(PAUSE_MAX_MS) };
         self.not_before = now.plus_ms(self.pause_ms);
     }
 }
@@ -151,19 +136,21 @@ mod tests {
     }
 
     #[test]
-    fn space_that_is_needed_is_freed_at_once_if_the_copy_fits() {
-        let mut rule = AutoDefrag::new(Uptime(0));
-        let near =
-            |mib, used| Sample { used: used * MIB, physical_quota: Some(120 * MIB), ..file(mib) };
-        let samples = [near(1, 1), near(100, 100), near(100, 76), near(100, 75)];
-        assert_eq!(samples.map(|sample| rule.is_due(sample)), [false, false, false, true]);
+    fn space_that_is_needed_is_freed_once_no_write_has_used_it_for_half_an_hour() {
+        let near = Sample { physical_quota: Some(120 * MIB), ..file(100) };
+        assert_eq!(due(71, near, |at| if at < 40 { 100 } else { 75 }), [70]);
+        assert_eq!(due(100, near, |at| if at < 40 { 100 } else { 76 }), [0; 0]);
+    }
+
+    #[test]
+    fn under_the_alarm_space_is_freed_at_once_if_the_copy_fits() {
         let short = Sample {
             is_disk_short: true,
             are_writes_refused: true,
             copy_bytes_max: Some(20 * MIB),
             ..file(100)
         };
-        assert_eq!(due(2, short, |at| [17, 16][at as usize]), [1]);
+        assert_eq!(due(2, short, |at| [21, 20][at as usize]), [1]);
     }
 
     #[test]
@@ -172,6 +159,8 @@ mod tests {
         for (after, hours) in [(10, 6), (95, 12), (100, 24), (10, 6)] {
             rule.finished(Uptime(0), 100, after);
             let at = |ms| Sample { now: Uptime(ms), is_disk_short: true, ..file(100) };
+            let refusing = Sample { are_writes_refused: true, ..at(0) };
+            assert_eq!(rule.is_due(refusing), after == 10, "the pause under the alarm");
             assert!(!rule.is_due(at(hours * 3_600_000 - 1)) && rule.is_due(at(hours * 3_600_000)));
         }
     }

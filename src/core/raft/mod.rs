@@ -21,6 +21,7 @@
 //! hidden from the raft crate, which always sees `first - 1 <= applied <= min(committed, persisted)
 //! <= last`.
 
+mod apply_stall;
 mod apply_window;
 mod coalesce;
 pub mod confchange;
@@ -33,6 +34,7 @@ mod node;
 mod validate;
 mod wal_lag;
 
+pub use apply_stall::ApplyStall;
 pub use confchange::ConfChangeError;
 pub use interface::{
     Config, LeaderChange, Output, ProposeError, RaftError, ReadState, RestoredState, Role,

@@ -58,7 +58,7 @@ impl Observer {
     pub fn new(args: ObserverArgs, globals: &Globals) -> Result<Self, Failure> {
         globals.check_endpoints()?;
         Ok(Observer {
-            target: survey::target(globals, args.metrics, globals.command_timeout, None)?,
+            target: survey::probing_target(globals, args.metrics)?,
             stable_for: args.stable_for,
             is_strict: args.strict,
             patience: globals.command_timeout,

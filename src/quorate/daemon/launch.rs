@@ -85,7 +85,7 @@ pub(super) fn launch(
         watch_responses: HubOptions::default().stream_capacity,
         backup,
     };
-    let StartedMember { access, actors, wal, backup, monitor } =
+    let StartedMember { access, actors, wal, backup } =
         assembly::start(config, member_storage, found, node, parts, &mut arbiters);
     if let Some(log) = &process.audit {
         access.audit_to(log.clone());
@@ -136,7 +136,6 @@ pub(super) fn launch(
         actors,
         peers,
         checks,
-        monitor: Some(monitor),
         ledger_keeper,
         wal,
         backup,

@@ -9,7 +9,6 @@ use quorate_core::repair::Finding;
 use quorate_server::actors::applier::SaveIndex;
 use quorate_server::actors::backup::{BackupShipper, ShipRest};
 use quorate_server::actors::integrity::Peers;
-use quorate_server::actors::monitor::Monitor;
 use quorate_server::actors::raft::{DropWaiters, SaveCommit};
 use quorate_server::actors::wal_writer::{Close, WalWriter};
 use quorate_server::api::listener::ListenerServices;
@@ -17,7 +16,7 @@ use quorate_server::assembly;
 use quorate_server::member::{Actors, Member};
 use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::runtime::exit::Reason;
-use quorate_server::runtime::spawn::{Arbiters, Mailbox, blocking, task};
+use quorate_server::runtime::spawn::{Arbiters, blocking, task};
 use quorate_server::state::shared::Shared;
 use quorate_signals::StopSignals;
 use quorate_telemetry::logging::with_causes;
@@ -53,8 +52,6 @@ pub(super) struct Daemon {
     pub(super) actors: Actors,
     pub(super) peers: Arc<dyn Peers>,
     pub(super) checks: assembly::Checks,
-    /// `None` once the monitor runs.
-    pub(super) monitor: Option<Mailbox<Monitor>>,
     pub(super) ledger_keeper: Arc<LedgerKeeper>,
     pub(super) wal: Addr<WalWriter>,
     pub(super) backup: Option<Addr<BackupShipper>>,
@@ -120,10 +117,7 @@ impl Daemon {
         // The checks get their own thread, because they call the engine and the main thread must
         // survive an engine crash.
         let (config, checks) = (self.process.config.clone(), self.checks.clone());
-        let monitor = self.monitor.take().expect("a daemon serves once");
-        self.arbiters
-            .start("checks")
-            .spawn_fn(move || assembly::start_checks(&config, &checks, monitor));
+        self.arbiters.start("checks").spawn_fn(move || assembly::start_checks(&config, &checks));
         super::memory::release_periodically(&self.arbiters.0);
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),
@@ -276,6 +270,7 @@ impl Daemon {
         }
         // Startup does not need the latest commit index in the WAL, but offline tools read it.
         tokio::time::timeout(request_timeout, self.actors.raft.send(SaveCommit)).await.ok();
+        self.shared.disk.close();
         if self.wal.send(Close).await.is_err() {
             tracing::warn!("WAL was closed already");
         }

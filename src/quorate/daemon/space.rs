@@ -1,14 +1,31 @@
-//! Frees space so that a member can start on a full disk, and warns if the disk is too small for
-//! the quotas.
+//! Frees space so that a member can start on a full disk, waits if that is not enough, and warns if
+//! the disk is too small for the quotas.
+
+use std::sync::Arc;
+use std::time::Duration;
 
 use quorate_config::Config;
 use quorate_core::disk_space::Reserve;
 use quorate_storage::disk::{OsDisk, SharedDisk, space_for};
-use quorate_storage::reserve_file::ReserveFile;
+use quorate_storage::volumes::{Volume, Volumes};
 use quorate_storage::wal;
+use quorate_telemetry::logging::with_causes;
+
+use super::error::StartError;
+
+/// How often a start that has met a full disk looks for more space.
+const POLL: Duration = Duration::from_millis(500);
+/// It is tried again once this much more is free.
+const MORE_BYTES: u64 = 1 << 20;
 
 fn reserve(config: &Config) -> Reserve {
     Reserve(config.extra().disk_reserve_bytes)
+}
+
+fn volumes(config: &Config, disk: SharedDisk) -> Volumes {
+    let data_dir = &config.member.data_dir;
+    let home = config.storage.engine.home(data_dir);
+    Volumes::new(disk, data_dir, &config.member.wal_dir(), home.as_ref())
 }
 
 /// Whether the WAL's disk is so full that the WAL must be opened in space-saving mode, with small
@@ -18,30 +35,63 @@ pub(super) fn is_wal_low(config: &Config) -> bool {
     space.is_some_and(|space| reserve(config).is_low(space, false))
 }
 
-/// Deletes spare WAL files and reserve files if startup needs their space. The caller must hold the
-/// directory lock.
+/// Deletes spare WAL files, the saved index and reserve files, in this order, as far as startup
+/// needs their space. The caller must hold the directory lock.
 pub(super) fn make_room(config: &Config, disk: &SharedDisk) {
-    let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
+    let volumes = volumes(config, disk.clone());
+    let lacks =
+        |volume| volumes.space(volume).is_some_and(|it| it.free < reserve(config).floor(it));
     let mut freed = Ok(());
     if is_wal_low(config) {
-        freed = wal::remove_spares(&**disk, &wal_dir);
+        freed = wal::remove_spares(&**disk, &config.member.wal_dir());
     }
-    let data = Some(ReserveFile::of_data(disk.clone(), data_dir));
-    let of_wal = ReserveFile::of_wal(disk.clone(), data_dir, &wal_dir);
-    for (file, dir) in [(data, data_dir.join("member")), (of_wal, wal_dir)] {
-        if let Some((file, space)) = file.zip(space_for(&**disk, &dir))
-            && space.free < reserve(config).floor(space)
-        {
-            freed = freed.and(file.remove());
-        }
+    if let Some(index) = volumes.index_file().filter(|_| lacks(Volume::Data)) {
+        freed = freed.and(index.remove());
+    }
+    for volume in volumes.distinct().filter(|volume| lacks(*volume)) {
+        freed = freed.and(volumes.reserve_file(volume).remove());
     }
     if let Err(error) = freed {
         tracing::warn!(%error, "cannot free the space that was kept for this start");
     }
 }
 
+/// Waits for more space if a restart has failed for lack of it. Returns any other `error`.
+pub(super) async fn wait_for_room(
+    config: &Config,
+    disk: &SharedDisk,
+    error: StartError,
+) -> Result<(), StartError> {
+    // Engines and their libraries wrap the error in many ways, but all keep its text.
+    let (text, no_space) = (with_causes(&error), std::io::Error::from(nix::errno::Errno::ENOSPC));
+    let is_restart = wal::has_log(&**disk, &config.member.wal_dir()).unwrap_or(false);
+    if reserve(config).0 == 0 || !is_restart || !text.contains(&no_space.to_string()) {
+        return Err(error);
+    }
+    tracing::error!(
+        error = text,
+        advice = "remove other files from the disk, or enlarge it: see docs/operations/space.md",
+        "the disk is full, and this member waits for space"
+    );
+    let volumes = volumes(config, disk.clone());
+    let free = || {
+        let spaces = volumes.distinct().filter_map(|volume| volumes.space(volume));
+        spaces.fold((0, 0), |sum, it| (sum.0 + it.free, sum.1 + it.inodes.unwrap_or(0)))
+    };
+    let mut least = free();
+    make_room(config, disk);
+    loop {
+        tokio::time::sleep(POLL).await;
+        let (bytes, inodes) = free();
+        if bytes >= least.0 + MORE_BYTES || inodes > least.1 {
+            return Ok(());
+        }
+        least = (least.0.min(bytes), inodes);
+    }
+}
+
 pub(super) fn warn_of_small_disk(config: &Config) {
-    let space = space_for(&OsDisk, &config.member.data_dir.join("member"));
+    let space = volumes(config, Arc::new(OsDisk)).space(Volume::Data);
     if let Some((space, quota)) = space.zip(config.storage.quota().physical)
         && space.size < quota
     {

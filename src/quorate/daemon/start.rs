@@ -87,7 +87,11 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
         }
         finding = match open::open(&mut process).await {
             Ok(opened) => return launch::launch(process, opened, tokens, backup, limits),
-            Err(error) => Some(error.finding().ok_or(error)?),
+            Err(error) if error.finding().is_some() => error.finding(),
+            Err(error) => {
+                space::wait_for_room(&process.config, &(process.disk.clone() as _), error).await?;
+                None
+            }
         };
     }
 }

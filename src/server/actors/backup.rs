@@ -17,7 +17,8 @@ use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 use quorate_backup::keys::PublicKey;
 use quorate_backup::ship::{
-    self, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+    self, MEMORY_BYTES, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot,
+    StateAt, Tap,
 };
 use quorate_backup::store::{Location, SharedStore};
 use quorate_config::Config;
@@ -26,15 +27,19 @@ use quorate_core::backup::{Point, UnixMs, digest};
 use quorate_core::bbolt::WriteError;
 use quorate_core::compare::State;
 use quorate_core::mvcc::restore::stored_revision;
+use quorate_core::repair::policy::copy_bytes;
+use quorate_core::space_account::Writer;
 use quorate_storage::disk::{SharedDisk, read_file};
 use quorate_storage::export::write_snapshot;
 
 use crate::actors::applier::Applier;
 use crate::actors::applier::snapshot_export::with_flushed;
-use crate::state::shared::Shared;
+use crate::state::shared::{Shared, SpaceClaim};
 
 /// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
 const V2_BYTES_PER_ITEM: u64 = 200;
+
+const NO_ROOM: &str = "the disk is nearly full: it needs room for a temporary copy of the database";
 
 /// Uploads the pending entries, because the member is about to stop.
 #[derive(Message)]
@@ -212,13 +217,29 @@ impl Source for MemberSource {
 
     async fn snapshot(&self, mut writer: SnapshotWriter) -> Result<SpooledSnapshot, String> {
         let (engine, dir) = (self.engine, self.spool_dir.clone());
+        // A small snapshot stays in memory, and needs no disk space.
+        let (shared, live) = (&self.deps.shared, self.deps.shared.sizes().live);
+        let claim = if live > MEMORY_BYTES {
+            match shared.claim_space(Writer::Snapshot, copy_bytes(live)).await {
+                Ok(claim) => claim,
+                Err(0) => return Err(NO_ROOM.into()),
+                // The file is compressed, so it may fit into less. If not, its claim is revoked.
+                Err(room) => {
+                    shared.claim_space(Writer::Snapshot, room / 2).await.map_err(|_| NO_ROOM)?
+                }
+            }
+        } else {
+            SpaceClaim::default()
+        };
         let taking =
             with_flushed(&self.deps.shared, &self.deps.applier, move |shared, now, is_wanted| {
                 let v2_at = |index| shared.v2_at(index);
                 let (snapshot, (revision, time)) =
                     write_snapshot(&*now.engine, &now.members, &v2_at, |view| {
                         let time = shared.unix_ms();
-                        writer.tables(view, &dir, &|| is_wanted() && !shared.exit.failed())?;
+                        let goes_on =
+                            || is_wanted() && !shared.exit.failed() && !claim.is_revoked();
+                        writer.tables(view, &dir, &goes_on)?;
                         let revision = stored_revision(view).map_err(|error| {
                             WriteError::Source { bucket: b"key".to_vec(), source: Box::new(error) }
                         })?;

@@ -1,10 +1,13 @@
 //! The batch committer: the only writer to the engine.
 //!
 //! - in: `Commit` from the applier (`applier/batches.rs`), one at a time
-//! - out: `BatchCommitted` to the applier
+//! - out: `BatchCommitted` to the applier; `SpaceEvent` to the space manager
 //!
 //! The committer has its own thread, because an engine commit blocks. Between commits, it adds
 //! checksums to an engine that lacks them.
+//!
+//! An engine does not survive a commit that fills the disk. So a batch that may not fit waits until
+//! the space manager or the operator has made room.
 //!
 //! The thread keeps its normal priority, because under overload client writes are throttled to the
 //! committer's speed. The cost is that on busy CPUs, a WAL sync may have to wait for the
@@ -17,19 +20,25 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine};
 use failpoint::failpoint;
+use quorate_core::disk_space::{Reserve, Shortfall};
 use quorate_core::invariants::{CommitIndexes, check_commit};
-use quorate_core::types::Index;
+use quorate_core::types::{Index, Uptime};
+use quorate_storage::volumes::{Volume, Volumes};
 use quorate_telemetry::metrics::Metrics;
 
+use crate::actors::disk_monitor::free_pages;
 use crate::actors::invariants::uphold;
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocks_here;
-use crate::state::shared::Shared;
+use crate::state::shared::{ROOM_POLL, Shared, SpaceEvent};
 
 /// The checksum migration processes this many bytes of rows per step, and pauses for
 /// `CHECKSUM_PAUSE` between steps. A commit may have to wait for one step.
 const CHECKSUM_STEP_BYTES: u64 = 1 << 20;
 const CHECKSUM_PAUSE: Duration = Duration::from_millis(20);
+/// A slow disk takes this many bytes of a batch, in which each row counts `ROW_WORK_BYTES` more.
+const SLOW_BYTES_PER_MS: u64 = 4 << 10;
+const ROW_WORK_BYTES: usize = 100;
 
 /// A batch for the engine.
 #[derive(Message)]
@@ -42,6 +51,14 @@ pub struct Commit {
     /// The engine's applied index after this batch.
     pub index: Index,
     pub durability: Durability,
+}
+
+impl Commit {
+    /// Returns the time by which a slow but working disk has taken a batch that begins `now`.
+    pub(super) fn due(&self, now: Uptime) -> Uptime {
+        let bytes: usize = self.batch.ops.iter().map(|op| op.len() + ROW_WORK_BYTES).sum();
+        now.plus_ms(bytes as u64 / SLOW_BYTES_PER_MS)
+    }
 }
 
 /// The engine holds everything up to this index.
@@ -61,13 +78,76 @@ pub struct BatchCommitter {
     /// The bytes committed since the last step of the checksum migration. `None` if no migration is
     /// running.
     migration: Option<u64>,
+    /// `None` if commits do not wait for disk space.
+    room: Option<(Volumes, Reserve)>,
 }
 
 impl BatchCommitter {
     /// Creates a committer that reports to `applier`.
     pub fn new(applier: Recipient<BatchCommitted>, shared: Arc<Shared>, exit: Exit) -> Self {
         shared.published.load().value_cache.set_budget(shared.scheduler.plan().value_cache);
-        BatchCommitter { applier, shared, exit, metrics: Metrics::global(), migration: None }
+        BatchCommitter {
+            applier,
+            shared,
+            exit,
+            metrics: Metrics::global(),
+            migration: None,
+            room: None,
+        }
+    }
+
+    /// Makes commits wait for disk space.
+    #[must_use]
+    pub fn waiting_for_room(self, volumes: Volumes, reserve: Reserve) -> Self {
+        BatchCommitter { room: Some((volumes, reserve)), ..self }
+    }
+
+    fn shortfall(&self, engine: &dyn Engine, batch: &Batch) -> Shortfall {
+        let measured = self.room.as_ref().and_then(|(volumes, reserve)| {
+            let pages = free_pages(engine, self.shared.sizes().physical);
+            Some(reserve.shortfall(batch, volumes.space(Volume::Data)?, pages))
+        });
+        measured.unwrap_or_default()
+    }
+
+    /// Commits once the disk has room. `has_waited` is false for the first try.
+    fn commit_with_room(&mut self, commit: Commit, has_waited: bool, ctx: &mut Context<Self>) {
+        match self.shortfall(&*commit.engine, &commit.batch) {
+            Shortfall { needed: 0, wanted } if wanted == 0 || has_waited => {
+                return self.commit(commit);
+            }
+            // A file that gives way is often enough, and then the operator need not be told.
+            _ if !has_waited => self.shared.tell_space(SpaceEvent::NeedsRoom(Volume::Data)),
+            _ => self.shared.wait_for_room(Volume::Data),
+        }
+        ctx.run_later(ROOM_POLL, |this, ctx| {
+            if !this.exit.failed() {
+                // The time of a wait for space is no evidence of a stalled disk.
+                this.shared.disk.set_commit_due(Some(commit.due(this.shared.now())));
+                this.commit_with_room(commit, true, ctx);
+            }
+        });
+    }
+
+    fn commit(&mut self, commit: Commit) {
+        failpoint!("beforeCommit");
+        let started = std::time::Instant::now();
+        if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
+            // Without a reply, the applier sends no further batch, and the member stops.
+            return self.exit.engine_failed("storage engine", &error);
+        }
+        self.shared.disk.set_commit_due(None);
+        failpoint!("afterCommit");
+        self.metrics.backend_commit_seconds.record(started.elapsed());
+        self.shared.measure_at(&*commit.engine, commit.index);
+        let now = self.shared.published.load_full();
+        now.value_cache.keep_written(&commit.batch, &now.store);
+        if let Some(bytes) = &mut self.migration {
+            *bytes += commit.batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
+        }
+        let durable = commit.durability == Durability::Durable;
+        // Only one commit is in flight, so at most one reply is ever queued.
+        self.applier.do_send(BatchCommitted { index: commit.index, durable });
     }
 
     /// Runs one step of the checksum migration, and schedules the next.
@@ -125,7 +205,7 @@ impl Actor for BatchCommitter {
 impl Handler<Commit> for BatchCommitter {
     type Result = ();
 
-    fn handle(&mut self, commit: Commit, _: &mut Self::Context) {
+    fn handle(&mut self, commit: Commit, ctx: &mut Self::Context) {
         let indexes = CommitIndexes {
             previous: commit.previous,
             engine: commit.index,
@@ -133,23 +213,7 @@ impl Handler<Commit> for BatchCommitter {
             synced: self.shared.synced().index,
         };
         uphold(check_commit(&commit.batch, indexes));
-        failpoint!("beforeCommit");
-        let started = std::time::Instant::now();
-        if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
-            // Without a reply, the applier sends no further batch, and the member stops.
-            return self.exit.engine_failed("storage engine", &error);
-        }
-        failpoint!("afterCommit");
-        self.metrics.backend_commit_seconds.record(started.elapsed());
-        self.shared.measure_at(&*commit.engine, commit.index);
-        let now = self.shared.published.load_full();
-        now.value_cache.keep_written(&commit.batch, &now.store);
-        if let Some(bytes) = &mut self.migration {
-            *bytes += commit.batch.ops.iter().map(|op| op.len() as u64).sum::<u64>();
-        }
-        let durable = commit.durability == Durability::Durable;
-        // Only one commit is in flight, so at most one reply is ever queued.
-        self.applier.do_send(BatchCommitted { index: commit.index, durable });
+        self.commit_with_room(commit, false, ctx);
     }
 }
 

@@ -1,86 +1,113 @@
-//! The disk monitor: measures the free disk space, and acts before it runs out.
-//! `core/disk_space.rs` makes the decisions, and defines when a disk is *low* and a member is
-//! *short* of space.
+//! The disk monitor: measures the free disk space for the space manager, keeps the reserve files,
+//! and shrinks the WAL on a *low* disk (`core/disk_space.rs`).
 //!
-//! - in: only a timer, which fires more often as free space shrinks
-//! - out: `SaveSpace` to the WAL writer and the snapshotter; `RecordSnapshot` to the applier;
-//!   `Requests` to raft; `QuotaExceeded` to the monitor, which later lifts the NOSPACE alarm
-//!
-//! `peer/disk_notice.rs` reports to the peers whether this member is short of space.
+//! - in: a timer, which fires more often as free space shrinks; `DropFiles` from the space manager
+//! - out: `SpaceEvent` to the space manager; `SaveSpace` to the WAL writer and the snapshotter;
+//!   `RecordSnapshot` and `IndexDropped` to the applier; `Requests` to raft
 
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
+use engine_api::Engine;
 use quorate_core::command::Command;
-use quorate_core::disk_space::{Reserve, Space, Usage, Verdict};
-use quorate_core::quota::Limit;
+use quorate_core::disk_space::{FreePages, Reserve, Space, Usage, tombstone_bytes};
+use quorate_core::space_account::Drops;
 use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::reserve_file::ReserveFile;
+use quorate_storage::volumes::{Volume, Volumes};
 use quorate_storage::wal;
 use quorate_telemetry::metrics::Metrics;
+use tokio::time::Instant;
 
-use crate::actors::applier::{Applier, RecordSnapshot};
-use crate::actors::monitor::QuotaExceeded;
+use crate::actors::applier::{Applier, IndexDropped, RecordSnapshot};
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::snapshotter::Snapshotter;
 use crate::actors::wal_writer::{SaveSpace, WalWriter};
-use crate::state::shared::Shared;
+use crate::state::shared::{Overlay, Shared, SpaceEvent};
 
 /// The retry interval if the free space of a file system cannot be measured.
 const UNKNOWN_INTERVAL: Duration = Duration::from_secs(1);
+/// A reserve file is not created for this long after it has given way, or could not be created.
+const RESERVE_PAUSE: Duration = Duration::from_secs(30);
 
 /// The most no-op entries to propose in order to release a WAL segment. A snapshot can release a
 /// segment once two entries follow that segment.
 const NO_OPS_MAX: u8 = 2;
 
+/// Removes files from a volume. Replies once their space is free.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct DropFiles(pub Volume, pub Drops);
+
 pub struct Options {
     pub reserve: Reserve,
-    pub data_dir: PathBuf,
     pub wal_dir: PathBuf,
     /// Whether old WAL segments may be deleted. False with `--max-wals=0`, and with an engine that
     /// needs the whole WAL.
     pub may_release_wal: bool,
+    /// False for an engine in memory.
+    pub has_engine_files: bool,
     pub request_timeout: Duration,
 }
 
 pub struct Dependencies {
     pub shared: Arc<Shared>,
     pub disk: SharedDisk,
+    pub volumes: Volumes,
     pub raft: Addr<RaftActor>,
     pub wal: Addr<WalWriter>,
     pub applier: Addr<Applier>,
     pub snapshotter: Addr<Snapshotter>,
-    pub monitor: Recipient<QuotaExceeded>,
+}
+
+/// Returns the free space inside the files of `engine`, which take `physical` bytes.
+pub(super) fn free_pages(engine: &dyn Engine, physical: u64) -> FreePages {
+    let used = engine.reuses_free_space().then(|| engine.size_after_reclaim().ok()).flatten();
+    let bytes = used.map_or(0, |used| physical.saturating_sub(used));
+    FreePages { bytes, value_file: engine.value_file() }
 }
 
 /// The reserve file of one file system.
 struct KeptSpace {
     file: ReserveFile,
-    is_kept: bool,
+    bytes: u64,
+    not_before: Instant,
 }
 
 impl KeptSpace {
     fn new(file: ReserveFile) -> Self {
-        KeptSpace { is_kept: file.exists(), file }
+        KeptSpace { bytes: file.bytes(), file, not_before: Instant::now() }
     }
 
-    fn update(&mut self, reserve: Reserve, usage: Usage, space: Space) {
-        let is_needed = reserve.needs_file(space, self.is_kept);
-        let changed = match (is_needed, self.is_kept) {
-            (true, false) if reserve.has_room_for_file(usage, space) => {
-                self.file.create(reserve.floor(space))
+    fn update(&mut self, reserve: Reserve, usage: Usage, space: Space, may_create: bool) {
+        // Release 0.5.0 may have left a file without space, and ZFS may compress one a little.
+        let is_kept = self.bytes > reserve.floor(space) / 2;
+        if !reserve.needs_file(space, is_kept) {
+            self.give_way();
+        } else if !is_kept
+            && may_create
+            && Instant::now() >= self.not_before
+            && reserve.has_room_for_file(usage, space)
+        {
+            match self.file.create(reserve.floor(space)) {
+                Ok(()) => self.bytes = reserve.floor(space),
+                Err(error) => {
+                    self.not_before = Instant::now() + RESERVE_PAUSE;
+                    tracing::warn!(%error, "cannot keep disk space in reserve");
+                }
             }
-            (false, true) => self.file.remove(),
-            _ => return,
-        };
-        // Update the flag even after an error, so that the error is logged only once.
-        self.is_kept = is_needed;
-        if let Err(error) = changed {
-            tracing::warn!(%error, "cannot keep disk space in reserve for the next start");
+        }
+    }
+
+    fn give_way(&mut self) {
+        if std::mem::take(&mut self.bytes) > 0
+            && let Err(error) = self.file.remove()
+        {
+            tracing::warn!(%error, "cannot free the disk space that was kept in reserve");
         }
     }
 }
@@ -104,10 +131,10 @@ pub struct DiskMonitor {
 
 impl DiskMonitor {
     pub fn new(deps: Dependencies, options: Options) -> Self {
-        let Options { data_dir, wal_dir, .. } = &options;
+        let kept = |volume| KeptSpace::new(deps.volumes.reserve_file(volume));
         DiskMonitor {
-            for_data: KeptSpace::new(ReserveFile::of_data(deps.disk.clone(), data_dir)),
-            for_wal: ReserveFile::of_wal(deps.disk.clone(), data_dir, wal_dir).map(KeptSpace::new),
+            for_data: kept(Volume::Data),
+            for_wal: deps.volumes.distinct().find(|volume| *volume == Volume::Wal).map(kept),
             deps,
             options,
             metrics: Metrics::global(),
@@ -124,80 +151,52 @@ impl DiskMonitor {
             return;
         }
         let usage = self.measure();
-        let verdict = self.judge(usage);
-        shared.disk.set_measured(usage, verdict);
+        shared.tell_space(SpaceEvent::Measured(usage));
         let Some(usage) = usage else {
             ctx.run_later(UNKNOWN_INTERVAL, Self::check);
             return;
         };
-        let is_raised =
-            shared.published.load().alarms.has(shared.member_id, pb::AlarmType::Nospace);
-        if verdict == Verdict::Full && shared.disk.notice().is_short && !is_raised {
-            self.raise_alarm(ctx);
-        }
         // Update the reserve files before `shrink_wal` removes the WAL's spare segment, which has
         // served as a reserve so far.
-        let reserve = self.options.reserve;
-        self.for_data.update(reserve, usage, usage.data);
-        if let Some(kept) = &mut self.for_wal {
-            kept.update(reserve, usage, usage.wal);
+        let (reserve, notice) = (self.options.reserve, shared.disk.notice());
+        let may_create = !notice.is_short && !notice.is_defragmenting;
+        self.for_data.update(reserve, usage, usage.data, may_create);
+        if let Some((kept, space)) = self.for_wal.as_mut().zip(usage.wal) {
+            kept.update(reserve, usage, space, may_create);
         }
-        self.shrink_wal(usage.wal, ctx);
+        self.shrink_wal(usage.wal.unwrap_or(usage.data), ctx);
         ctx.run_later(reserve.interval(usage), Self::check);
     }
 
     fn measure(&self) -> Option<Usage> {
-        let Dependencies { disk, shared, .. } = &self.deps;
-        // Read the overlay size before the free space. In the other order, a commit between the two
+        let Dependencies { volumes, shared, .. } = &self.deps;
+        // Read the overlay before the free space. In the other order, a commit between the two
         // reads would be missing from both figures.
-        let overlay = shared.disk.overlay_bytes();
-        let data = disk.space(&self.options.data_dir.join("member"))?;
-        let wal = disk.space(&self.options.wal_dir)?;
-        for (dir, space) in [("data", data), ("wal", wal)] {
+        let Overlay { index, rows, bytes } = shared.disk.overlay();
+        let data = volumes.space(Volume::Data)?;
+        let wal = if self.for_wal.is_some() { Some(volumes.space(Volume::Wal)?) } else { None };
+        for (dir, space) in [("data", data), ("wal", wal.unwrap_or(data))] {
             self.metrics.disk_free_bytes.with(&[dir]).set(space.free as f64);
             self.metrics.disk_size_bytes.with(&[dir]).set(space.size as f64);
+            self.metrics
+                .disk_free_inodes
+                .with(&[dir])
+                .set(space.inodes.map_or(-1.0, |it| it as f64));
         }
-        let engine = shared.published.load().engine.clone();
-        let used = engine.size_after_reclaim().ok().filter(|_| engine.reuses_free_space());
-        let reusable = used.map_or(0, |used| shared.sizes().physical.saturating_sub(used));
-        Some(Usage { data, wal, reusable, overlay })
-    }
-
-    /// Publishes whether this member is short of space, and returns the verdict on its NOSPACE
-    /// alarm.
-    fn judge(&self, usage: Option<Usage>) -> Verdict {
-        let (shared, reserve) = (&self.deps.shared, self.options.reserve);
-        let was_short = shared.disk.notice().is_short;
-        let is_short = usage.is_some_and(|usage| reserve.is_short(usage, was_short));
-        shared.disk.change_notice(|notice| notice.is_short = is_short);
-        self.metrics.disk_room_bytes.set(usage.map_or(-1.0, |usage| reserve.room(usage) as f64));
-        self.metrics.disk_short.set(f64::from(u8::from(is_short)));
-        match usage.filter(|_| is_short != was_short) {
-            Some(usage) if is_short => tracing::warn!(
-                "data-free-bytes" = usage.data.free,
-                "wal-free-bytes" = usage.wal.free,
-                "disk-reserve-bytes" = reserve.0,
-                advice = Limit::Disk.advice(),
-                "this member is short of disk space; it stops when the disk is full, unless too \
-                 few members have room and writes are refused"
-            ),
-            Some(_) => tracing::info!("this member has disk space again"),
-            None => {}
-        }
-        let members = shared.published.load().members.clone();
-        let has_room = |id| match id == shared.member_id {
-            true => Some(!is_short),
-            false => shared.disk_of(id).has_room(shared.now()),
-        };
-        let voters = Vec::from_iter(members.voters().into_iter().map(has_room));
-        Verdict::of(is_short, &voters)
-    }
-
-    fn raise_alarm(&mut self, ctx: &mut Context<Self>) {
-        if !self.is_proposing {
-            self.deps.monitor.do_send(QuotaExceeded(Limit::Disk));
-            self.propose(self.deps.shared.nospace_alarm(), ctx);
-        }
+        let now = shared.published.load_full();
+        let leased =
+            tombstone_bytes(now.leases.attached_count() as u64, now.leases.attached_bytes());
+        Some(Usage {
+            data,
+            wal,
+            pages: free_pages(&*now.engine, shared.sizes().physical),
+            index,
+            overlay_rows: rows,
+            overlay_bytes: bytes,
+            leased: if self.options.has_engine_files { leased } else { 0 },
+            reserve_file: self.for_data.bytes,
+            index_file: volumes.index_file().map_or(0, |file| file.bytes()),
+        })
     }
 
     /// Proposes `command`, and ignores the result. If the proposal fails, a later check repeats it.
@@ -254,5 +253,28 @@ impl Actor for DiskMonitor {
 
     fn started(&mut self, ctx: &mut Self::Context) {
         self.check(ctx);
+    }
+}
+
+impl Handler<DropFiles> for DiskMonitor {
+    type Result = ();
+
+    fn handle(&mut self, DropFiles(volume, drops): DropFiles, _: &mut Self::Context) {
+        if let Some(file) = self.deps.volumes.index_file().filter(|_| drops.index_file) {
+            match file.remove() {
+                Ok(()) => {
+                    tracing::info!("removed the saved index, because the disk is low on space")
+                }
+                Err(error) => tracing::warn!(%error, "cannot remove the saved index"),
+            }
+            self.deps.applier.do_send(IndexDropped);
+        }
+        if drops.reserve_file {
+            let for_wal = self.for_wal.as_mut().filter(|_| volume == Volume::Wal);
+            let kept = for_wal.unwrap_or(&mut self.for_data);
+            kept.give_way();
+            kept.not_before = Instant::now() + RESERVE_PAUSE;
+        }
+        self.deps.shared.tell_space(SpaceEvent::Measured(self.measure()));
     }
 }

@@ -27,11 +27,11 @@
 //!             snapshotter ── SaveSnapshot, Release ──► wal      peer, backup ── Flush ──► applier
 //! cluster     member ── ChangeConf, TransferLeader, AwaitApplied, GetStatus ──► raft
 //!             applier ── Members ──► peer ── SetDiverged ──► applier ◄── StateAt ── member
-//!             member, applier ── QuotaExceeded ──► monitor
-//!             applier, monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
-//! space       disk monitor ── SaveSpace ──► wal, snapshotter
-//!             disk monitor ── RecordSnapshot ──► applier      disk monitor ── Requests ──► raft
-//!             disk monitor ── QuotaExceeded ──► monitor
+//!             monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//! space       disk monitor, member and all writers ── SpaceEvent ──► space manager
+//!             raft ◄── Requests ── space manager ── DropFiles ──► disk monitor ── Requests ──► raft
+//!             disk monitor ── SaveSpace ──► wal, snapshotter
+//!             disk monitor ── RecordSnapshot, IndexDropped ──► applier
 //! limits      member ── AddRule, RemoveRule, BeginTrial, EndTrial ──► rule keeper ── RulesChanged ──► watch
 //!             member, rule keeper ── CatchUp ──► prefix counter
 //! repair      donor ── HoldLog ──► raft
@@ -84,6 +84,7 @@ pub mod raft;
 pub mod request;
 pub mod scrubber;
 pub mod snapshotter;
+pub mod space_manager;
 #[cfg(test)]
 pub(crate) mod test_support;
 pub mod timekeeper;

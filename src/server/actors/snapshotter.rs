@@ -29,6 +29,7 @@ use quorate_core::v2::StoreSnapshot;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
+use quorate_storage::volumes::Volume;
 use quorate_storage::wal;
 use quorate_telemetry::metrics::Metrics;
 
@@ -36,7 +37,7 @@ use crate::actors::applier::SnapshotRecorded;
 use crate::actors::wal_writer::{Release, SaveSnapshot, SaveSpace, WalWriter};
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::blocking;
-use crate::state::shared::Shared;
+use crate::state::shared::{ROOM_POLL, Shared};
 
 /// Requests a snapshot at `index`, up to which the engine is durable. `members` and `v2` are the
 /// state at that index.
@@ -102,6 +103,8 @@ pub struct Options {
     pub max_wals: usize,
     /// Whether the engine is on disk. If so, a received database can be deleted once installed.
     pub persistent: bool,
+    /// Whether a snapshot waits for space on a full disk, instead of stopping the member.
+    pub waits_for_room: bool,
     /// The index of the snapshot that the WAL was read from at startup.
     pub start: Index,
 }
@@ -153,10 +156,17 @@ impl Snapshotter {
     }
 
     /// Records a written `.snap` file in the WAL, and releases the older segments. A failed write
-    /// stops the member.
-    fn written(&mut self, result: WriteResult, ctx: &mut Context<Self>) {
+    /// stops the member, unless it can wait for space.
+    fn written(&mut self, snapshot: TakeSnapshot, result: WriteResult, ctx: &mut Context<Self>) {
         let record = match result {
             Ok(record) => record,
+            Err(SnapError::Io(error)) if error.is_full() && self.options.waits_for_room => {
+                self.shared.wait_for_room(Volume::Data);
+                // A newer snapshot takes the place of this one.
+                self.next.get_or_insert(snapshot);
+                ctx.notify_later(WriteNext, ROOM_POLL);
+                return;
+            }
             Err(error) => return self.exit.fail("snapshot", &error),
         };
         let index = Index(record.index());
@@ -289,7 +299,8 @@ impl Handler<TakeSnapshot> for Snapshotter {
     fn handle(&mut self, snapshot: TakeSnapshot, ctx: &mut Self::Context) {
         if snapshot.v2.text_bytes() <= TEXT_HERE_MAX {
             self.next = None;
-            return self.written(snapshot.write(&self.snapshots, self.metrics), ctx);
+            let written = snapshot.write(&self.snapshots, self.metrics);
+            return self.written(snapshot, written, ctx);
         }
         // Only the newest of the queued snapshots is written. The disk may be too slow for all,
         // each holds a v2 tree in memory, and the WAL grows meanwhile.
@@ -305,12 +316,12 @@ impl Handler<WriteNext> for Snapshotter {
     fn handle(&mut self, _: WriteNext, ctx: &mut Self::Context) {
         let Some(snapshot) = self.next.take() else { return };
         let (snapshots, metrics) = (self.snapshots.clone(), self.metrics);
-        let write = move || snapshot.write(&snapshots, metrics);
+        let write = move || (snapshot.write(&snapshots, metrics), snapshot);
         // `wait` blocks the mailbox, so snapshots are recorded in order.
         ctx.wait(blocking(write).into_actor(self).map(move |written, this, ctx| {
             // The task is cancelled if the member is stopping.
-            if let Ok(written) = written {
-                this.written(written, ctx);
+            if let Ok((written, snapshot)) = written {
+                this.written(snapshot, written, ctx);
             }
         }));
     }
@@ -339,8 +350,14 @@ mod tests {
 
     /// Starts a snapshotter for `rig` that keeps all `.snap` files.
     fn start(rig: &Rig, wal_dir: PathBuf, max_wals: usize) -> (Addr<Snapshotter>, Exit) {
-        let options =
-            Options { wal_dir, max_snapshots: 0, max_wals, persistent: true, start: Index(1) };
+        let options = Options {
+            wal_dir,
+            max_snapshots: 0,
+            max_wals,
+            persistent: true,
+            waits_for_room: false,
+            start: Index(1),
+        };
         let (snapshots, shared, wal) = (rig.snapshots.clone(), rig.shared.clone(), rig.wal.clone());
         let (exit, _reasons) = Exit::new();
         let snapshotter = Snapshotter::new(

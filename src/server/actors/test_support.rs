@@ -31,11 +31,12 @@ use tokio::sync::{mpsc, oneshot};
 use crate::actors::applier::{self, Applier, Checkpoint};
 use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
+use crate::actors::disk_monitor::DiskMonitor;
 use crate::actors::lease::LeaseManager;
-use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages::{Members, Send};
 use crate::actors::raft::{self, RaftActor, Step};
 use crate::actors::snapshotter::{self, Snapshotter};
+use crate::actors::space_manager::{self, SpaceManager};
 use crate::actors::wal_writer::{Close, WalWriter};
 use crate::actors::watch::WatchHub;
 use crate::runtime::exit::{Exit, Reason};
@@ -193,6 +194,7 @@ impl Rig {
             max_snapshots: 5,
             max_wals: 5,
             persistent,
+            waits_for_room: false,
             start: Index(0),
         };
         let (received, state) = (snapshots.clone(), shared.clone());
@@ -206,6 +208,17 @@ impl Rig {
             options,
         )
         .start();
+        let settings = quorate_core::space_account::Settings {
+            reserve: quorate_core::disk_space::Reserve(0),
+            quota: Quota::OFF,
+            auto_disarm: false,
+            has_engine_files: persistent,
+        };
+        let options =
+            space_manager::Options { settings, log_end: Index(0), request_timeout: TIMEOUT };
+        let disks = Mailbox::<DiskMonitor>::new(1).addr().recipient();
+        let space = SpaceManager::new(shared.clone(), raft.clone(), disks, options).start();
+        shared.space_manager.get_or_init(|| space.recipient());
         let committer =
             BatchCommitter::new(applier.clone().recipient(), shared.clone(), exit.clone()).start();
         let deps = applier::Dependencies {
@@ -220,7 +233,6 @@ impl Rig {
             store_replaced: compactor.recipient(),
             snapshotter: snapshotter.clone().recipient(),
             installed: snapshotter.recipient(),
-            monitor: Mailbox::<Monitor>::new(1).addr().recipient(),
             installer,
             peers: probe.clone().recipient(),
             tokens: Arc::new(NoTokens),

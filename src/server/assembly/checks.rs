@@ -6,7 +6,6 @@ use std::time::Duration;
 use actix::Actor;
 use quorate_config::{Config, Gate};
 use quorate_core::cluster::membership::server_version;
-use quorate_core::disk_space::Reserve;
 use quorate_core::repair::DamageKind;
 use quorate_core::types::Index;
 use quorate_storage::disk::OsDisk;
@@ -14,15 +13,15 @@ use quorate_storage::repair::Marks;
 
 use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
-use crate::actors::monitor::{AlarmOptions, Monitor};
+use crate::actors::monitor::Monitor;
 use crate::member::{Actors, Member};
+use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
 use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
-use crate::peer::{auto_promote, disk_notice};
 use crate::runtime::exit::Exit;
-use crate::runtime::spawn::{Mailbox, task};
-use crate::state::shared::Shared;
+use crate::runtime::spawn::task;
+use crate::state::shared::{Shared, SpaceEvent};
 
 /// The parts of a member that its background tasks use.
 #[derive(Clone)]
@@ -38,23 +37,15 @@ pub struct Checks {
 
 /// Starts the tasks that monitor the cluster's version, its alarms and the consistency of its
 /// members. They run on the calling thread for as long as that thread lives.
-pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>) {
+pub fn start_checks(config: &Config, checks: &Checks) {
     let Checks { member, shared, actors, dialer, .. } = checks;
     let peers: Arc<dyn Peers> =
         Arc::new(HashClient { cluster_id: shared.cluster_id, dialer: dialer.clone() });
     let request_timeout = config.raft.request_timeout();
-    monitor.start(Monitor::new(
-        shared.clone(),
-        actors.raft.clone(),
-        peers.clone(),
-        server_version(),
-        request_timeout,
-        AlarmOptions {
-            auto_disarm: config.storage.auto_disarm_nospace,
-            quota: member.limits().quota,
-            log_end: checks.log_end,
-        },
-    ));
+    let (raft, quota) = (actors.raft.clone(), member.limits().quota);
+    Monitor::new(shared.clone(), raft, peers.clone(), server_version(), request_timeout, quota)
+        .start();
+    shared.tell_space(SpaceEvent::Serving);
     let interval = |time: Duration| (!time.is_zero()).then_some(time);
     if let Some(interval) = interval(config.cluster.downgrade_check_time) {
         let deps = downgrade::Dependencies {
@@ -94,9 +85,8 @@ pub fn start_checks(config: &Config, checks: &Checks, monitor: Mailbox<Monitor>)
         };
         task(comparison.run(interval));
     }
-    task(disk_notice::announce(shared.clone(), dialer.clone()));
     if config.extra().auto_defrag {
-        task(member.clone().defragment_when_due(Reserve(config.extra().disk_reserve_bytes)));
+        task(member.clone().defragment_when_due());
     }
     if config.auto_promote() {
         task(auto_promote::run(member.clone(), dialer.clone()));

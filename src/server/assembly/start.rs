@@ -15,12 +15,14 @@ use quorate_core::mvcc::saved_index::SavePoint;
 use quorate_core::policy::autocompact::{self, AutoCompaction};
 use quorate_core::raft::Node;
 use quorate_core::raft::failover::Announcement;
+use quorate_core::space_account;
 use quorate_core::types::Index;
 use quorate_core::watch::{Hub, HubOptions};
 use quorate_proto::raftpb;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::install::Installer;
 use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::volumes::{Volume, Volumes};
 use quorate_storage::wal::Wal;
 use quorate_telemetry::metrics::Metrics;
 
@@ -32,11 +34,11 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{self, Compactor};
 use crate::actors::disk_monitor::{self, DiskMonitor};
 use crate::actors::lease::LeaseManager;
-use crate::actors::monitor::Monitor;
 use crate::actors::peer_messages;
 use crate::actors::raft::{self, RaftActor};
 use crate::actors::scrubber::{self, Scrubber};
 use crate::actors::snapshotter::{self, Snapshotter};
+use crate::actors::space_manager::{self, SpaceManager};
 use crate::actors::timekeeper::Timekeeper;
 use crate::actors::transport::{self, Transports};
 use crate::actors::wal_writer::{self, WalWriter};
@@ -44,10 +46,12 @@ use crate::actors::watch::WatchHub;
 use crate::auth::token::Tokens;
 use crate::member::{self, Actors, Member, RequestLimits};
 use crate::peer::client::Dialer;
+use crate::peer::disk_notice;
 use crate::peer::leader_client::LeaderClient;
 use crate::runtime::exit::Exit;
-use crate::runtime::spawn::{Mailbox, Thread, Threads};
-use crate::state::shared::Shared;
+use crate::runtime::spawn::task;
+use crate::runtime::spawn::{Mailbox, Thread, Threads, blocks_here};
+use crate::state::shared::{ROOM_POLL, Shared};
 
 /// A snapshot is taken after this many bytes of applied entries, regardless of `snapshot-count`,
 /// because startup reads the WAL after the last snapshot and briefly holds it in memory. With an
@@ -85,8 +89,6 @@ pub struct StartedMember {
     pub actors: Actors,
     pub wal: Addr<WalWriter>,
     pub backup: Option<Addr<BackupShipper>>,
-    /// For `start_checks`, which starts the monitor once the member serves.
-    pub monitor: Mailbox<Monitor>,
 }
 
 /// Starts the actors of a member.
@@ -100,25 +102,33 @@ pub fn start(
 ) -> StartedMember {
     let mailboxes = Mailboxes::new();
     let to = mailboxes.addresses();
-    let member = member(config, &parts, &to);
-    let access = Access::new(member, parts.tokens.clone(), config.auth.bcrypt_cost);
-    let mut started = StartedMember {
-        access,
-        actors: to.actors(),
-        wal: to.wal.clone(),
-        backup: None,
-        monitor: mailboxes.monitor,
-    };
-
+    parts.shared.space_manager.get_or_init(|| mailboxes.space.addr().recipient());
     let MemberStorage { disk, snapshots, installer, .. } = member_storage;
+    let (data_dir, wal_dir) = (&config.member.data_dir, config.member.wal_dir());
+    let volumes = Volumes::new(disk.clone(), data_dir, &wal_dir, installer.home());
+    let member = member(config, &parts, &to, volumes.clone());
+    let access = Access::new(member, parts.tokens.clone(), config.auth.bcrypt_cost);
+    let mut started =
+        StartedMember { access, actors: to.actors(), wal: to.wal.clone(), backup: None };
+
     let RecoveredMember { log, recovered, machine, unfinished, saved_index, log_tail, .. } = found;
-    let Dependencies { shared, exit, peers, tokens, index_changes, .. } = parts;
+    let Dependencies { shared, exit, peers, dialer, tokens, index_changes, .. } = parts;
     let revision = machine.store.now().revision();
     let start = Index(recovered.start.index());
     let persistent = installer.is_persistent();
     let timekeeper = Timekeeper::load(config, disk.clone(), &node, shared.clone(), to.raft.clone());
-    let build =
-        ActorFactory { config, shared, exit, to, start, persistent, saved_index, index_changes };
+    let build = ActorFactory {
+        config,
+        shared,
+        exit,
+        to,
+        volumes,
+        start,
+        persistent,
+        saved_index,
+        index_changes,
+    };
+    let log_end = node.last_index();
 
     mailboxes.raft.start_in(&*peers.thread, build.raft(node, peers.send));
     mailboxes.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
@@ -136,12 +146,17 @@ pub fn start(
     mailboxes
         .watch
         .start_in(&*threads.thread("watch"), build.watch(revision, parts.watch_responses));
-    // The lease manager has its own thread. On the `cold` thread, keep-alives would wait for the
+    // These two call no disk. On the `cold` thread, keep-alives and alarms would wait for the
     // snapshotter's fsync.
-    mailboxes.leases.start_in(&*threads.thread("leases"), build.leases());
-    // The disk monitor also has its own thread, because a disk can fill up during a single fsync of
+    let leases = threads.thread("leases");
+    mailboxes.leases.start_in(&*leases, build.leases());
+    mailboxes.space.start_in(&*leases, build.space_manager(log_end));
+    // The peers must also hear of a disk that keeps this member from ever serving.
+    let notices = build.shared.clone();
+    leases.run(Box::new(move || drop(task(disk_notice::announce(notices, dialer)))));
+    // The disk monitor has its own thread, because a disk can fill up during a single fsync of
     // the snapshotter.
-    Mailbox::new(1).start_in(&*threads.thread("disk"), build.disk_monitor(disk.clone()));
+    mailboxes.disk_monitor.start_in(&*threads.thread("disk"), build.disk_monitor(disk.clone()));
     // These actors have little to do, and wait for no other actor.
     let cold = threads.thread("cold");
     mailboxes.compactor.start_in(&*cold, build.compactor(unfinished));
@@ -164,7 +179,8 @@ struct Mailboxes {
     watch: Mailbox<WatchHub>,
     compactor: Mailbox<Compactor>,
     snapshotter: Mailbox<Snapshotter>,
-    monitor: Mailbox<Monitor>,
+    disk_monitor: Mailbox<DiskMonitor>,
+    space: Mailbox<SpaceManager>,
     timekeeper: Mailbox<Timekeeper>,
 }
 
@@ -179,7 +195,8 @@ impl Mailboxes {
             watch: Mailbox::new(1024),
             compactor: Mailbox::new(64),
             snapshotter: Mailbox::new(16),
-            monitor: Mailbox::new(16),
+            disk_monitor: Mailbox::new(16),
+            space: Mailbox::new(16),
             timekeeper: Mailbox::new(16),
         }
     }
@@ -194,7 +211,7 @@ impl Mailboxes {
             watch: self.watch.addr(),
             compactor: self.compactor.addr(),
             snapshotter: self.snapshotter.addr(),
-            monitor: self.monitor.addr(),
+            disk_monitor: self.disk_monitor.addr(),
             timekeeper: self.timekeeper.addr(),
         }
     }
@@ -210,7 +227,7 @@ struct Addresses {
     watch: Addr<WatchHub>,
     compactor: Addr<Compactor>,
     snapshotter: Addr<Snapshotter>,
-    monitor: Addr<Monitor>,
+    disk_monitor: Addr<DiskMonitor>,
     timekeeper: Addr<Timekeeper>,
 }
 
@@ -223,13 +240,12 @@ impl Addresses {
             leases: self.leases.clone(),
             watch: self.watch.clone(),
             compactor: self.compactor.clone(),
-            monitor: self.monitor.clone(),
             timekeeper: self.timekeeper.clone(),
         }
     }
 }
 
-fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> {
+fn member(config: &Config, parts: &Dependencies, to: &Addresses, volumes: Volumes) -> Arc<Member> {
     let deps = member::Dependencies {
         shared: parts.shared.clone(),
         actors: to.actors(),
@@ -241,6 +257,7 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses) -> Arc<Member> 
         }),
         leader: Box::new(LeaderClient::new(parts.shared.clone(), parts.dialer.clone())),
         exit: parts.exit.clone(),
+        volumes: Some(volumes),
         metrics: Metrics::global(),
     };
     let limits = RequestLimits {
@@ -280,6 +297,7 @@ struct ActorFactory<'a> {
     shared: Arc<Shared>,
     exit: Exit,
     to: Addresses,
+    volumes: Volumes,
     /// The index of the snapshot that the WAL begins with.
     start: Index,
     /// Whether the engine outlives the process.
@@ -289,6 +307,10 @@ struct ActorFactory<'a> {
 }
 
 impl ActorFactory<'_> {
+    fn reserve(&self) -> Reserve {
+        Reserve(self.config.extra().disk_reserve_bytes)
+    }
+
     fn raft(
         &self,
         node: Node,
@@ -310,16 +332,30 @@ impl ActorFactory<'_> {
         move || RaftActor::new(node, deps, options)
     }
 
-    fn wal(&self, log: Wal, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
+    fn wal(&self, mut log: Wal, received: SnapDir) -> impl FnOnce() -> WalWriter + Send + use<> {
         let (raft, exit) = (self.to.raft.clone().recipient(), self.exit.clone());
         let sync = !self.config.storage.unsafe_no_fsync;
+        // The simulator cannot block, and its disks only report that they are full.
+        if self.reserve().0 > 0 && !blocks_here() {
+            let shared = self.shared.clone();
+            log.wait_when_full(move || {
+                shared.wait_for_room(Volume::Wal);
+                std::thread::sleep(ROOM_POLL);
+                !shared.exit.halted() && !shared.disk.is_closing()
+            });
+        }
         move || WalWriter::new(log, received, raft, exit, sync)
     }
 
     fn committer(&self) -> impl FnOnce() -> BatchCommitter + Send + use<> {
         let applier = self.to.applier.clone().recipient();
         let (shared, exit) = (self.shared.clone(), self.exit.clone());
-        move || BatchCommitter::new(applier, shared, exit)
+        let (volumes, reserve) = (self.volumes.clone(), self.reserve());
+        let waits = self.persistent && reserve.0 > 0;
+        move || {
+            let committer = BatchCommitter::new(applier, shared, exit);
+            if waits { committer.waiting_for_room(volumes, reserve) } else { committer }
+        }
     }
 
     fn applier(
@@ -343,7 +379,6 @@ impl ActorFactory<'_> {
             store_replaced: compactor.clone().recipient(),
             snapshotter: snapshotter.clone().recipient(),
             installed: snapshotter.clone().recipient(),
-            monitor: self.to.monitor.clone().recipient(),
             installer,
             peers,
             tokens,
@@ -446,19 +481,33 @@ impl ActorFactory<'_> {
         move || Compactor::new(shared, applier, raft, options, auto, unfinished)
     }
 
+    fn space_manager(&self, log_end: Index) -> impl FnOnce() -> SpaceManager + Send + use<> {
+        let settings = space_account::Settings {
+            reserve: self.reserve(),
+            quota: self.config.storage.quota(),
+            auto_disarm: self.config.storage.auto_disarm_nospace,
+            has_engine_files: self.persistent,
+        };
+        let request_timeout = self.config.raft.request_timeout();
+        let options = space_manager::Options { settings, log_end, request_timeout };
+        let (shared, raft) = (self.shared.clone(), self.to.raft.clone());
+        let disks = self.to.disk_monitor.clone().recipient();
+        move || SpaceManager::new(shared, raft, disks, options)
+    }
+
     fn disk_monitor(&self, disk: SharedDisk) -> impl FnOnce() -> DiskMonitor + Send + use<> {
         let deps = disk_monitor::Dependencies {
             shared: self.shared.clone(),
             disk,
+            volumes: self.volumes.clone(),
             raft: self.to.raft.clone(),
             wal: self.to.wal.clone(),
             applier: self.to.applier.clone(),
             snapshotter: self.to.snapshotter.clone(),
-            monitor: self.to.monitor.clone().recipient(),
         };
         let options = disk_monitor::Options {
-            reserve: Reserve(self.config.extra().disk_reserve_bytes),
-            data_dir: self.config.member.data_dir.clone(),
+            reserve: self.reserve(),
+            has_engine_files: self.persistent,
             wal_dir: self.config.member.wal_dir(),
             may_release_wal: self.persistent && self.config.raft.max_wals > 0,
             request_timeout: self.config.raft.request_timeout(),
@@ -503,6 +552,7 @@ impl ActorFactory<'_> {
             max_snapshots: self.config.raft.max_snapshots as usize,
             max_wals: self.config.raft.max_wals as usize,
             persistent: self.persistent,
+            waits_for_room: self.reserve().0 > 0,
             start: self.start,
         };
         let (shared, wal) = (self.shared.clone(), self.to.wal.clone());

@@ -2,22 +2,29 @@
 //!
 //! The engine's file is copied concurrently with commits, which wait only while the old and new
 //! files are swapped. The fjall engine runs an LSM compaction instead. The copy is throttled in
-//! favour of requests, but speeds up over time to finish before etcdctl times out. A shutdown or a
-//! snapshot install cancels it.
+//! favour of requests, but speeds up over time to finish before etcdctl times out. A shutdown, a
+//! snapshot install or a disk that fills cancels it.
 
+use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
-use engine_api::Reclaim;
+use engine_api::{Engine, EngineError, Reclaim, Table};
 use failpoint::failpoint;
 use parking_lot::Mutex;
 use quorate_config::duration::GoDuration;
+use quorate_core::disk_space::packed_row_bytes;
+use quorate_core::space_account::Writer;
 use tokio::sync::watch;
 use tonic::Status;
 
 use super::Member;
-use crate::runtime::spawn::task;
+use crate::runtime::spawn::{blocking, task};
+use crate::state::shared::SpaceClaim;
 use crate::status;
+
+/// How often a running defragmentation checks that its disk space is still its own.
+const REVOCATION_POLL: Duration = Duration::from_millis(25);
 
 /// The result of a defragmentation, or `None` until it has finished.
 type DefragResult = Option<Result<(), Status>>;
@@ -36,7 +43,8 @@ impl Member {
     /// cancelled.
     ///
     /// # Errors
-    /// `Unimplemented` if the engine cannot release space.
+    /// `Unimplemented` if the engine cannot release space, and `ResourceExhausted` if the disk has
+    /// no room for the copy.
     pub async fn defragment(self: &Arc<Self>) -> Result<(), Status> {
         let about = self.published().engine.about();
         if about.reclaim == Reclaim::Never {
@@ -98,18 +106,64 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     if member.checkpoint().await.is_err() {
         return;
     }
-    let failed = end.clone();
+    let claim = match claim_copy(&member).await {
+        Ok(claim) => claim,
+        Err(status) => {
+            tracing::warn!(error = status.message(), "failed to defragment");
+            drop(running);
+            return drop(end.send_replace(Some(Err(status))));
+        }
+    };
+    let (failed, ended, watcher) = (end.clone(), end.subscribe(), member.clone());
+    let own_claim = claim.clone();
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
         // Keep the normal CPU priority, since the copy throttles itself. With less than an equal
         // share of a busy CPU, the copy would not finish before its clients time out.
         quorate_priority::lower_priority(0);
-        let ended = run(&member);
+        let ended = run(&member).map_err(|error| match own_claim.is_revoked() {
+            true => Status::unknown("defragmentation was cancelled: writes need the disk space"),
+            false => error,
+        });
         drop(running);
         end.send_replace(Some(ended));
     });
     if let Err(error) = spawned {
         failed.send_replace(Some(Err(Status::unknown(format!("cannot start a thread: {error}")))));
     }
+    drop(failed);
+    while ended.borrow().is_none() && ended.has_changed().is_ok() {
+        // Cancel on every turn, because the engine may not have begun at the last one.
+        if claim.is_revoked() {
+            watcher.cancel_defragmentation();
+        }
+        tokio::time::sleep(REVOCATION_POLL).await;
+    }
+}
+
+/// Claims the disk space for the copy, or refuses the defragmentation before it has written any.
+async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
+    let engine = member.published().engine.clone();
+    let bytes = engine.size_after_reclaim().map_err(|error| member.engine_error(&error))?;
+    if let Ok(claim) = member.shared.claim_space(Writer::Defragmentation, bytes).await {
+        return Ok(claim);
+    }
+    // An engine may count a page as used although deletes have left most of it empty.
+    let packed = blocking(move || packed_bytes(&*engine)).await.map_err(|_| status::stopped())?;
+    let bytes = bytes.min(packed.map_err(|error| member.engine_error(&error))?);
+    let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
+    claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
+}
+
+/// Estimates the size of a new file with the rows of `engine`. This reads all of them.
+fn packed_bytes(engine: &dyn Engine) -> Result<u64, EngineError> {
+    let (view, mut bytes) = (engine.view()?, 0);
+    for table in Table::ALL {
+        view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+            bytes += packed_row_bytes((key.len() + value.len()) as u64);
+            ControlFlow::Continue(())
+        })?;
+    }
+    Ok(bytes)
 }
 
 /// A guard for a waiting client. If it is dropped before `answered` is called, the client has given

@@ -1,17 +1,20 @@
 //! The handle through which services use a running member. It hides the actors and their state.
 //!
-//! `state.rs` reads the published state, `admit.rs` and `propose.rs` submit requests to raft,
-//! `lease.rs` renews leases, `reconfig.rs` changes the membership, `watch.rs` opens watch streams,
-//! `limits.rs` enforces rate and storage limits, `defragment.rs` releases disk space, and
-//! `refusal.rs` refuses calls so that clients try other members.
+//! `state.rs` reads the published state, `gate.rs` checks that a write has space, `admit.rs` and
+//! `propose.rs` submit requests to raft, `lease.rs` renews leases, `reconfig.rs` changes the
+//! membership, `watch.rs` opens watch streams, `limits.rs` enforces rate and storage limits,
+//! `defragment.rs` releases disk space, and `refusal.rs` refuses calls so that clients try other
+//! members.
 
 mod admit;
 mod auto_defrag;
 mod defragment;
 mod digest;
+mod gate;
 mod lease;
 mod limits;
 mod peer_queries;
+mod probe;
 mod propose;
 mod reconfig;
 mod refusal;
@@ -51,13 +54,14 @@ use quorate_core::quota::Quota;
 use quorate_core::raft::Status as RaftStatus;
 use quorate_core::raft::failover::Refusals;
 use quorate_core::types::{Index, MemberId, Term};
+use quorate_storage::volumes::Volumes;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};
 use crate::actors::integrity::Peers;
 use crate::actors::lease::LeaseManager;
-use crate::actors::monitor::{self, Monitor};
+use crate::actors::monitor;
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};
 use crate::actors::request::RequestError;
 use crate::actors::timekeeper::Timekeeper;
@@ -105,7 +109,6 @@ pub struct Actors {
     pub leases: Addr<LeaseManager>,
     pub watch: Addr<WatchHub>,
     pub compactor: Addr<Compactor>,
-    pub monitor: Addr<Monitor>,
     pub timekeeper: Addr<Timekeeper>,
 }
 
@@ -115,6 +118,8 @@ pub struct Dependencies {
     pub transports: Transports,
     pub leader: Box<dyn Leader>,
     pub exit: Exit,
+    /// `None` only in tests.
+    pub volumes: Option<Volumes>,
     pub metrics: &'static Metrics,
 }
 
@@ -141,13 +146,14 @@ pub struct Member {
     /// When the last read-index round timed out.
     read_round_failed: Mutex<Option<Instant>>,
     defragmentation: defragment::Defragmentation,
+    disk_probe: probe::DiskProbe,
     usage: usage::Sketches,
     v2_gets: v2::GetCounts,
 }
 
 impl Member {
     pub fn new(deps: Dependencies, limits: RequestLimits) -> Arc<Self> {
-        let Dependencies { shared, actors, transports, leader, exit, metrics } = deps;
+        let Dependencies { shared, actors, transports, leader, exit, volumes, metrics } = deps;
         Arc::new(Member {
             read_round_failed: Mutex::new(None),
             refusals: Mutex::new(Refusals::new(limits.heartbeat, limits.request_timeout)),
@@ -164,6 +170,7 @@ impl Member {
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),
             defragmentation: Default::default(),
+            disk_probe: probe::DiskProbe::new(volumes),
             v2_gets: Default::default(),
         })
     }

@@ -11,15 +11,12 @@ use bytes::Bytes;
 use quorate_core::auth::access::Caller;
 use quorate_core::cluster::reconfig::{self, TimeoutCause};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::quota;
-use quorate_proto::etcdserverpb as pb;
 use quorate_telemetry::metrics::RequestKind;
 use quorate_telemetry::spans::{self, TracedProposal};
 use tokio::sync::oneshot;
 use tokio::time::{Instant, timeout_at};
 
 use super::{Member, refusal};
-use crate::actors::monitor::QuotaExceeded;
 use crate::actors::raft::AwaitApplied;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
 use crate::actors::transport::{Propose, Read};
@@ -183,49 +180,6 @@ impl Member {
             TimeoutCause::ConnectionLost => RequestError::ConnectionLost,
             TimeoutCause::Slow => RequestError::TimedOut,
         }
-    }
-
-    /// Rejects a command that would exceed the space quota, and raises the NOSPACE alarm.
-    pub async fn check_quota(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
-        let cost = quota::cost(command);
-        let quota = self.shared.quota(self.limits.quota);
-        let Some(limit) = quota.exceeded(self.shared.sizes(), cost) else {
-            return Ok(());
-        };
-        let raised =
-            self.shared.published.load().alarms.has(self.shared.member_id, pb::AlarmType::Nospace);
-        if !raised {
-            self.actors.monitor.do_send(QuotaExceeded(limit));
-            let alarm = self.shared.nospace_alarm();
-            // The request is rejected even if raising the alarm fails.
-            if let Err(error) = self.propose_own(alarm).await {
-                tracing::warn!(%error, "failed to raise alarm");
-            }
-        }
-        Err(RequestError::OverQuota)
-    }
-
-    /// Rejects a command early if the NOSPACE alarm would reject it when it is applied, or if the
-    /// disk is full. Proposing the command would only waste space in every member's WAL.
-    pub async fn check_alarm(self: &Arc<Self>, command: &Command) -> Result<(), RequestError> {
-        let is_refused = || {
-            let alarms = &self.shared.published.load().alarms;
-            // The CORRUPT alarm takes precedence at apply, so let the command through to fail with
-            // that error.
-            alarms.any(pb::AlarmType::Nospace)
-                && !alarms.any(pb::AlarmType::Corrupt)
-                && quota::cost(command) > 0
-        };
-        if self.shared.disk.is_full() && quota::cost(command) > 0 {
-            return Err(RequestError::OverQuota);
-        }
-        if !is_refused() {
-            return Ok(());
-        }
-        // Catch up and check again, because the caller may just have disarmed the alarm through
-        // another member.
-        Box::pin(self.read_index()).await?;
-        if is_refused() { Err(RequestError::OverQuota) } else { Ok(()) }
     }
 
     /// Waits until this member has applied every entry that the cluster committed before this call.

@@ -157,7 +157,7 @@ impl Member {
         let unix_s = self.shared.unix_s();
         let id = member_id(&peer_urls, "", Some(unix_s));
         let allowed = self.allowed(move |now, shared| {
-            reconfig::may_add(now, is_learner, |id| shared.contact(id))
+            reconfig::may_add(now, is_learner, |id| shared.contact_with_disk(id))
         });
         let member = MemberRecord { id: id.0, peer_urls, is_learner, ..MemberRecord::default() };
         let kind = if is_learner { Type::AddLearnerNode } else { Type::AddNode };
@@ -184,8 +184,9 @@ impl Member {
     }
 
     pub async fn remove_member(&self, id: MemberId) -> Result<(), ChangeError> {
-        let allowed =
-            self.allowed(move |now, shared| reconfig::may_remove(now, id, |id| shared.contact(id)));
+        let allowed = self.allowed(move |now, shared| {
+            reconfig::may_remove(now, id, |id| shared.contact_with_disk(id))
+        });
         Ok(self.change_conf(change(Type::RemoveNode, id, None), allowed).await?)
     }
 

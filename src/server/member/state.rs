@@ -135,12 +135,28 @@ impl Member {
         self.shared.heard_notice(from, notice);
     }
 
-    /// The index of the last committed entry in the WAL, if the disk is stalled and later committed
-    /// entries are not written yet.
-    pub fn stalled_at(&self) -> Option<Index> {
-        let synced = self.shared.synced().index;
-        let is_stalled = self.shared.raft.disk_stalled.load(Ordering::Acquire);
-        (is_stalled && synced < self.committed()).then_some(synced)
+    /// Returns the notice for a peer that has sent its own.
+    pub fn own_notice(&self) -> Notice {
+        self.shared.own_notice()
+    }
+
+    /// Describes a stall of this member's disks for `Status`, once it has outlasted the request
+    /// timeout. Some deployers take any error there for a failed member, and without a leader there
+    /// is one anyway.
+    pub fn stall(&self) -> Option<String> {
+        let (shared, now) = (&self.shared, self.shared.now());
+        let lasted = Duration::from_millis(now.since_ms(shared.disk.stalled_since()?));
+        if lasted <= self.limits.request_timeout && self.leader().is_some() {
+            return None;
+        }
+        let state = if shared.disk.is_waiting(now) { "full" } else { "stalled" };
+        Some(match shared.raft.disk_stalled.load(Ordering::Acquire) {
+            // After a loss of quorum, an operator has to choose the member with the highest index.
+            true => {
+                format!("the disk is {state}: the WAL ends at raft index {}", shared.synced().index)
+            }
+            false => format!("the disk is {state}: the storage engine cannot write"),
+        })
     }
 
     /// Whether this member is a follower that cannot serve because its disk is stalled.

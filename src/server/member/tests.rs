@@ -98,10 +98,10 @@ pub fn silent_beside(
             leases: leases.addr(),
             watch: mailboxes.1.addr(),
             compactor: mailboxes.2.addr(),
-            monitor: Mailbox::new(1).addr(),
             timekeeper: Mailbox::new(1).addr(),
         },
         exit: Exit::new().0,
+        volumes: None,
         metrics,
         transports: Transports::new(transport::Dependencies {
             raft: requests.recipient(),

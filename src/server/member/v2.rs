@@ -5,8 +5,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use quorate_core::apply;
 use quorate_core::command::{Command, V2Request};
-use quorate_core::quota::Sizes;
-use quorate_core::v2::{self, Stats, TEXT_BYTES_MAX};
+use quorate_core::v2::{self, Stats};
 use tokio::sync::oneshot;
 
 use super::Member;
@@ -14,9 +13,6 @@ use crate::actors::applier::v2_watchers::{GetStats, StartedWatch, Watch};
 use crate::actors::raft::GetAppends;
 use crate::actors::request::RequestError;
 use crate::state::replication_stats::AppendStats;
-
-/// The estimated size of a v2 node without its path and value.
-const NODE_OVERHEAD: u64 = 256;
 
 /// The number of v2 gets that transport threads have served since the last `GetStats`. The next
 /// `GetStats` passes the counts to the applier.
@@ -39,29 +35,12 @@ impl Member {
         self: &Arc<Self>,
         request: V2Request,
     ) -> Result<v2::Reply, RequestError> {
-        // Deletes and TTL refreshes need no space.
-        if matches!(&*request.method, "PUT" | "POST") && request.refresh != Some(true) {
-            self.check_v2_quota(NODE_OVERHEAD + (request.path.len() + request.value.len()) as u64)?;
-        }
-        match self.propose_own(Command::V2(request)).await?.reply {
+        let command = Command::V2(request);
+        self.check_write(&command, || Ok::<_, RequestError>(())).await?;
+        match self.propose_own(command).await?.reply {
             apply::Reply::V2(reply) => Ok(reply),
             other => unreachable!("a request of the v2 API is answered by {other:?}"),
         }
-    }
-
-    /// Rejects a v2 write if the v2 tree would no longer fit in a snapshot, if the tree and the
-    /// engine together would exceed the space quota, or if the disks are full. The NOSPACE alarm
-    /// does not apply to v2.
-    fn check_v2_quota(&self, cost: u64) -> Result<(), RequestError> {
-        let held = self.shared.published.load().v2.text_bytes();
-        let Sizes { live, physical } = self.shared.sizes();
-        let sizes = Sizes { live: live + held, physical };
-        let quota = self.shared.quota(self.limits.quota);
-        let is_over = held + cost > TEXT_BYTES_MAX || quota.exceeded(sizes, cost).is_some();
-        if is_over || self.shared.disk.is_full() {
-            return Err(RequestError::OverQuota);
-        }
-        Ok(())
     }
 
     /// Returns raft's append statistics, for `/v2/stats`.

@@ -1,7 +1,8 @@
-//! Notifies the peers while this member is short of disk space or is defragmenting, and receives
-//! their notices.
+//! Notifies the peers while this member's disk is nearly full, is stalled or is being defragmented,
+//! and receives their notices.
 //!
-//! A member with nothing to report sends nothing. etcd and release 0.4.0 respond with 404.
+//! A member with nothing to report sends nothing. The response has the receiver's own notice.
+//! Release 0.5.0 responds without one, and etcd and release 0.4.0 with 404.
 
 use std::sync::Arc;
 
@@ -15,6 +16,7 @@ use http::{HeaderMap, Request, StatusCode};
 use http_body_util::Full;
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::disk_space::{NOTICE_INTERVAL, Notice};
+use quorate_core::types::MemberId;
 use tokio::time::sleep;
 
 use super::client::{self, Dialer};
@@ -43,7 +45,7 @@ async fn take(State(member): State<Arc<Member>>, fields: HeaderMap, body: Bytes)
     match serde_json::from_slice(&body) {
         Ok(notice) => {
             member.heard_notice(from, notice);
-            StatusCode::NO_CONTENT.into_response()
+            headers::text(&member.own_notice()).into_response()
         }
         Err(error) => text_error(StatusCode::BAD_REQUEST, &error.to_string()),
     }
@@ -54,12 +56,13 @@ pub async fn announce(shared: Arc<Shared>, dialer: Dialer) {
     let mut notices = shared.disk.follow_notice();
     let mut announced = Notice::default();
     loop {
-        let notice = *notices.borrow_and_update();
-        if notice == announced && notice == Notice::default() {
+        let state = notices.borrow_and_update().state();
+        if state == announced && state == Notice::default() {
             notices.changed().await.expect("`shared` has the sender");
             continue;
         }
-        announced = notice;
+        announced = state;
+        let notice = shared.own_notice();
         let members = shared.published.load().members.clone();
         let peers = members.members().filter(|peer| peer.id != shared.member_id.0);
         let round = join_all(peers.map(|peer| tell(&shared, &dialer, peer, notice)));
@@ -82,7 +85,15 @@ async fn tell(shared: &Shared, dialer: &Dialer, peer: &MemberRecord, notice: Not
             .header(headers::LINEAGE, headers::text(&shared.claim()))
             .body(Full::from(headers::text(&notice)))
             .expect("hex and JSON are header values");
-        if client::call(dialer, &url, request, NOTICE_INTERVAL).await.is_ok() {
+        if let Ok(response) = client::call(dialer, &url, request, NOTICE_INTERVAL).await {
+            // A response can be older than the peer's last own notice, so it is used only if
+            // needed.
+            if notice.is_stuck
+                && response.status().is_success()
+                && let Ok(theirs) = serde_json::from_slice(response.body())
+            {
+                shared.heard_notice(MemberId(peer.id), theirs);
+            }
             return;
         }
     }

@@ -96,6 +96,11 @@ pub trait DiskFile: fmt::Debug + Send + Sync {
     /// The length in bytes.
     fn size(&self) -> io::Result<u64>;
 
+    /// The disk space that the file takes. Holes take none.
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        self.size()
+    }
+
     /// Returns a number that distinguishes this file from copies of it, if the file system provides
     /// one.
     fn fingerprint(&self) -> Option<u64> {

@@ -7,6 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::UNIX_EPOCH;
 
+use engine_shared::free_space::FileSystem;
 use engine_shared::{deferred_delete, write_back};
 use nix::errno::Errno;
 use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
@@ -105,11 +106,12 @@ impl Disk for OsDisk {
     }
 
     fn space(&self, path: &Path) -> Option<Space> {
-        let found = rustix::fs::statvfs(path).ok()?;
-        let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize);
-        // A file system without a limit, such as ramfs, reports no blocks at all.
-        (found.f_blocks > 0)
-            .then(|| Space { free: bytes(found.f_bavail), size: bytes(found.f_blocks) })
+        let FileSystem { free_bytes, size_bytes, free_inodes } = FileSystem::of(path).ok()?;
+        (size_bytes > 0).then_some(Space {
+            free: free_bytes,
+            size: size_bytes,
+            inodes: free_inodes,
+        })
     }
 
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()> {
@@ -153,6 +155,10 @@ pub fn data_from(file: &File, at: u64, size: u64) -> io::Result<Option<(u64, u64
 impl DiskFile for OsFile {
     fn size(&self) -> io::Result<u64> {
         Ok(self.file.metadata()?.len())
+    }
+
+    fn allocated_bytes(&self) -> io::Result<u64> {
+        Ok(self.file.metadata()?.blocks() * 512)
     }
 
     fn fingerprint(&self) -> Option<u64> {

@@ -107,6 +107,11 @@ impl Installer {
         Installer { open_alone, ..self }
     }
 
+    /// The location of the engine's files, if it has any.
+    pub fn home(&self) -> Option<&Home> {
+        self.home.as_ref()
+    }
+
     /// Whether an installed engine outlives the process.
     pub fn is_persistent(&self) -> bool {
         self.home.is_some()

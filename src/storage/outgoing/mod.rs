@@ -8,8 +8,10 @@ mod stream;
 #[cfg(test)]
 mod tests;
 
+use std::cell::Cell;
 use std::io::{self, ErrorKind, Read};
 use std::path::Path;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -24,6 +26,12 @@ use crate::spool::{RESERVE_BYTES, SpoolFile, spool};
 /// A transfer whose receiver reads nothing for this long has failed.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// The permission to keep a temporary file. It ends when the last clone is dropped.
+pub trait Permit: std::fmt::Debug + Send + Sync {
+    /// Whether the file has to go, because writes need its space.
+    fn is_revoked(&self) -> bool;
+}
+
 /// A bbolt file that can be read once, with blocking reads. The last read fails if the bytes do not
 /// match `crc32c`.
 #[derive(Debug)]
@@ -31,6 +39,7 @@ pub struct Database {
     pub size: u64,
     pub crc32c: u32,
     source: Source,
+    permit: Option<Arc<dyn Permit>>,
     read_bytes: u64,
     read_crc32c: u32,
 }
@@ -43,7 +52,13 @@ enum Source {
 
 impl Database {
     fn new(source: Source, size: u64, crc32c: u32) -> Self {
-        Database { size, crc32c, source, read_bytes: 0, read_crc32c: 0 }
+        Database { size, crc32c, source, permit: None, read_bytes: 0, read_crc32c: 0 }
+    }
+
+    /// The permit of the temporary file. A reader that waits has to drop the database once this is
+    /// revoked.
+    pub fn permit(&self) -> Option<Arc<dyn Permit>> {
+        self.permit.clone()
     }
 
     /// The bytes that are still to be read.
@@ -70,6 +85,10 @@ impl From<SpoolFile> for Database {
 
 impl Read for Database {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        if self.permit.as_ref().is_some_and(|permit| permit.is_revoked()) {
+            let why = "the disk is nearly full, and writes need the space of the temporary copy";
+            return Err(io::Error::new(ErrorKind::StorageFull, why));
+        }
         let wanted = self.remaining().min(buffer.len() as u64) as usize;
         let buffer = &mut buffer[..wanted];
         match &mut self.source {
@@ -94,6 +113,8 @@ pub struct Producer<'a> {
     pub free_bytes: &'a dyn Fn() -> Option<u64>,
     /// The size of the engine's live data, from which the size of the file is estimated.
     pub live_bytes: u64,
+    /// Without this, the database is streamed.
+    pub permit: Cell<Option<Arc<dyn Permit>>>,
     pub stall_timeout: Duration,
     /// Polled for cancellation until the database is delivered. After that, dropping the database
     /// cancels the work.
@@ -109,15 +130,20 @@ impl Producer<'_> {
     pub fn run(&self, view: &dyn View, deliver: impl FnOnce(Database)) -> Result<(), WriteError> {
         let needed = copy_bytes(self.live_bytes).saturating_add(RESERVE_BYTES);
         let free = (self.free_bytes)();
-        if free.is_none_or(|free| free >= needed) {
-            match spool(view, self.target, self.dir, self.free_bytes, self.is_wanted) {
+        if let Some(permit) = self.permit.take().filter(|_| free.is_none_or(|free| free >= needed))
+        {
+            let free = || if permit.is_revoked() { Some(0) } else { (self.free_bytes)() };
+            match spool(view, self.target, self.dir, &free, self.is_wanted) {
                 // The estimate was too low, or something else has taken the space.
                 Err(WriteError::Io(error))
                     if matches!(
                         error.kind(),
                         ErrorKind::StorageFull | ErrorKind::QuotaExceeded
                     ) => {}
-                spooled => return spooled.map(|file| deliver(file.into())),
+                spooled => {
+                    let permit = Some(permit);
+                    return spooled.map(|file| deliver(Database { permit, ..file.into() }));
+                }
             }
         }
         tracing::info!(

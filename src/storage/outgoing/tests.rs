@@ -1,4 +1,5 @@
 use std::cell::Cell;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use engine_api::{Batch, Durability, Engine, Table};
@@ -20,6 +21,12 @@ fn engine() -> Memory {
     engine
 }
 
+impl Permit for AtomicBool {
+    fn is_revoked(&self) -> bool {
+        self.load(Ordering::Relaxed)
+    }
+}
+
 /// Returns a producer whose directory does not exist, so any attempt to spool fails.
 fn producer(free_bytes: &dyn Fn() -> Option<u64>) -> Producer<'_> {
     Producer {
@@ -27,6 +34,7 @@ fn producer(free_bytes: &dyn Fn() -> Option<u64>) -> Producer<'_> {
         dir: Path::new("/dev/null/snap"),
         free_bytes,
         live_bytes: 4 * MIB,
+        permit: Cell::new(Some(Arc::new(AtomicBool::new(false)))),
         stall_timeout: Duration::MAX,
         is_wanted: &|| true,
     }
@@ -69,6 +77,19 @@ fn a_database_is_spooled_only_if_the_reserve_stays_free() {
     for free in [needed - 1, 90 * MIB, 0] {
         assert!(is_streamed(&producer(&|| Some(free))));
     }
+}
+
+#[test]
+fn a_temporary_file_needs_a_permit_until_it_is_read() {
+    let (dir, permit) = (tempfile::tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
+    let with =
+        |permit| Producer { dir: dir.path(), permit: Cell::new(permit), ..producer(&|| None) };
+    assert!(is_streamed(&with(None)));
+    let mut spooled = None;
+    with(Some(permit.clone())).run(&*engine().view().unwrap(), |db| spooled = Some(db)).unwrap();
+    permit.store(true, Ordering::Relaxed);
+    assert_eq!(spooled.unwrap().read_chunk(1).unwrap_err().kind(), ErrorKind::StorageFull);
+    assert!(is_streamed(&with(Some(permit))));
 }
 
 #[test]

@@ -15,8 +15,9 @@
 //! When the disk is low on space, the WAL *saves space*: its segments are an eighth of the size,
 //! and no spare segment is prepared.
 //!
-//! After any I/O error the WAL is poisoned, because the state of the tail is unknown. Every later
-//! call returns the first error. Reopening the WAL recovers everything that was synced.
+//! A write may [wait](Wal::wait_when_full) for a full disk. After any other I/O error the WAL is
+//! poisoned, because the state of the tail is unknown. Every later call returns the first error.
+//! Reopening the WAL recovers everything that was synced.
 
 mod open;
 mod preallocate;
@@ -189,6 +190,29 @@ pub struct Wal {
     mark: MarkFile,
     preallocator: Option<Preallocator>,
     failed: Option<WalError>,
+    when_full: WhenFull,
+}
+
+/// See [`Wal::wait_when_full`].
+#[derive(Default)]
+struct WhenFull(Option<Box<dyn Fn() -> bool + Send + Sync>>);
+
+impl WhenFull {
+    /// Repeats `write` while the disk is full. Its argument says whether it has failed before.
+    fn retry<T>(&self, write: impl Fn(bool) -> Result<T, FileError>) -> Result<T, FileError> {
+        let waits = || self.0.as_ref().is_some_and(|wait| wait());
+        let mut outcome = write(false);
+        while outcome.as_ref().is_err_and(FileError::is_full) && waits() {
+            outcome = write(true);
+        }
+        outcome
+    }
+}
+
+impl std::fmt::Debug for WhenFull {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str(if self.0.is_some() { "wait" } else { "fail" })
+    }
 }
 
 #[derive(Debug)]
@@ -335,6 +359,12 @@ impl Wal {
         Ok(())
     }
 
+    /// Calls `wait` when a write finds the disk full, and repeats the write if that returns true. A
+    /// failed sync is never repeated, because it may have lost data.
+    pub fn wait_when_full(&mut self, wait: impl Fn() -> bool + Send + Sync + 'static) {
+        self.when_full = WhenFull(Some(Box::new(wait)));
+    }
+
     /// Stops the preallocator and discards the spare segment. Called before the WAL is closed.
     pub fn stop_preparing(&mut self) {
         self.preallocator = None;
@@ -419,8 +449,11 @@ impl Wal {
             zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
-        let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
-        outcome.map_err(FileError::at("write", &tail.path))?;
+        self.when_full.retry(|is_full| {
+            let zeros = if is_full { 0 } else { zeros };
+            let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
+            outcome.map_err(FileError::at("write", &tail.path))
+        })?;
         self.buffer.clear();
         // Shrink the buffer, so that one huge entry does not pin its memory forever.
         self.buffer.shrink_to(2 * BUFFER_BYTES);
@@ -484,16 +517,24 @@ impl Wal {
         let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
             // The spare file may have been deleted externally.
             Some(prepared) if self.disk.exists(&prepared.path).unwrap_or(true) => prepared,
-            _ => prepare(&*self.disk, &self.dir.join(SPARES[0]), &self.options)?,
+            _ => self.when_full.retry(|is_full| {
+                let saves_space = self.options.saves_space || is_full;
+                let options = WalOptions { saves_space, ..self.options };
+                prepare(&*self.disk, &self.dir.join(SPARES[0]), &options)
+            })?,
         };
         debug_assert!(self.buffer.is_empty());
         self.header();
         let header_bytes = self.buffer.len() as u64;
-        let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
-        write.map_err(FileError::at("write", &prepared.path))?;
+        self.when_full.retry(|_| {
+            let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
+            write.map_err(FileError::at("write", &prepared.path))
+        })?;
         self.buffer.clear();
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
-        self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))?;
+        self.when_full.retry(|_| {
+            self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))
+        })?;
         self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?;
         // The lock belongs to the open file, so the lock survives the rename.
         self.segments.push_back(Segment { name, path, file: prepared.file });

@@ -11,7 +11,7 @@ use quorate_proto::{raftpb, walpb};
 use super::preallocate::{PreallocatedSegment, Preallocator, SPARES, prepare};
 use super::read::{ReadResult, allocate_tail, open_segments, read_segments, repair};
 use super::sync_mark::{self, MarkFile};
-use super::{RecoveredWal, Segment, Wal, WalError, WalOptions, has_log};
+use super::{RecoveredWal, Segment, Wal, WalError, WalOptions, WhenFull, has_log};
 use crate::disk::{DiskFile, LockKind, OpenMode, SharedDisk};
 use crate::{FileError, create_dir_durably};
 use quorate_core::wal::{Encoder, SegmentName};
@@ -104,6 +104,7 @@ impl Wal {
             last_index: entries.last().map_or(0, |entry| entry.index),
             written_bytes: tail_at,
             failed: None,
+            when_full: WhenFull::default(),
         })
     }
 }
@@ -187,6 +188,7 @@ impl InspectedWal {
             last_index,
             written_bytes: 0,
             failed: None,
+            when_full: WhenFull::default(),
         };
         if log.tail_at == 0 {
             // The process crashed before it wrote the segment's header. Without a header, the

@@ -428,7 +428,11 @@ catalogue! {
     wal_batch_entries: Histogram = "quorate_wal_batch_entries", [], exponential(1.0, 2.0, 14),
         "Size of a group commit: entries that one WAL fdatasync made durable.";
     disk_stalled: Gauge = "quorate_disk_stalled", [], NONE,
-        "1 while the WAL has waited for the disk longer than an election timeout, else 0.";
+        "1 while the WAL has waited for the disk longer than an election timeout, the engine's disk is stalled, or either waits for space, else 0.";
+    data_disk_stalled: Gauge = "quorate_data_disk_stalled", [], NONE,
+        "1 while a commit of the storage engine is more than five election timeouts late, else 0.";
+    disk_probes: Counter = "quorate_disk_probes_total", [], NONE,
+        "Times that this member has proved a write on each of its disks, because a maintenance command asked.";
     disk_stalls: Counter = "quorate_disk_stalls_total", [], NONE,
         "Times that the WAL waited for the disk longer than an election timeout.";
     wal_lag_seconds: Gauge = "quorate_wal_lag_seconds", [], NONE,
@@ -436,17 +440,23 @@ catalogue! {
     wal_unsynced_entries: Gauge = "quorate_wal_unsynced_entries", [], NONE,
         "Committed entries that this member knows of, but its WAL has not synced.";
     disk_free_bytes: GaugeVec = "quorate_disk_free_bytes", ["dir"], NONE,
-        "Free bytes of the file system under the data directory (data) and the WAL directory (wal).";
+        "Bytes that this process can write to the file system under the engine's files (data) and the WAL directory (wal).";
     disk_size_bytes: GaugeVec = "quorate_disk_size_bytes", ["dir"], NONE,
-        "Size of the file system under the data directory (data) and the WAL directory (wal).";
+        "Size of the file system under the engine's files (data) and the WAL directory (wal).";
+    disk_free_inodes: GaugeVec = "quorate_disk_free_inodes", ["dir"], NONE,
+        "Free inodes of the file system under the engine's files (data) and the WAL directory (wal); -1 without a limit.";
     disk_room_bytes: Gauge = "quorate_disk_room_bytes", [], NONE,
         "Bytes that can still be written before this member is short of disk space, with the engine's free pages; -1 if unknown.";
+    disk_copy_room_bytes: Gauge = "quorate_disk_copy_room_bytes", [], NONE,
+        "The largest copy that a defragmentation may make on this member's disk; -1 if unknown.";
     disk_short: Gauge = "quorate_disk_short", [], NONE,
         "1 while this member is short of disk space (disk-reserve-bytes), else 0.";
+    disk_waiting: Gauge = "quorate_disk_waiting", [], NONE,
+        "1 while a write of the WAL or the engine waits for space on a full disk, else 0.";
     isolated: Gauge = "quorate_isolated", [], NONE,
         "1 while this member cannot serve, because it reaches neither a leader nor a quorum, else 0.";
     leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
-        "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, slow_disk, priority).";
+        "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, stalled_apply, slow_disk, priority).";
     proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,
         "Writes that were proposed again, because they were lost in a leader change.";
     compaction_pending_since: Gauge = "quorate_compaction_pending_since_timestamp_seconds", [], NONE,

@@ -7,7 +7,6 @@ mod auto_promote;
 mod compare;
 pub mod corrupt;
 mod crash;
-mod disk;
 mod downgrade;
 mod engines;
 mod etcdctl;

@@ -10,15 +10,17 @@ use crate::scenario::crash;
 use crate::world::World;
 
 /// `--disk-reserve-bytes`, in proportion to the small WAL segments.
-pub const RESERVE: u64 = 4096;
+pub const RESERVE: u64 = 64 << 10;
 /// Free bytes with which a disk is neither low nor short, only low, and both.
 pub const ROOMY: u64 = 100 * RESERVE;
 pub const LOW: u64 = 3 * RESERVE;
-pub const SHORT: u64 = RESERVE / 4;
+pub const SHORT: u64 = RESERVE / 2;
+/// With this, even small deletes are refused, and engine commits wait.
+pub const FULL: u64 = 0;
 
 /// Lets the disk of a machine report this many free bytes.
 pub fn set_free(world: &World, at: usize, free: u64) {
-    world.machines.borrow()[at].disk.report_space(Some(Space { free, size: ROOMY }));
+    world.machines.borrow()[at].disk.report_space(Some(Space { free, size: ROOMY, inodes: None }));
 }
 
 /// Whether the member has applied entries that its WAL has not synced.
@@ -64,8 +66,8 @@ pub(crate) async fn strike(world: Rc<World>, mut random: fastrand::Rng, end: Ins
 
 /// Changes the free space of one disk, or of all.
 fn fill(world: &World, random: &mut fastrand::Rng, one: usize) {
-    let (free, all) = ([ROOMY, LOW, SHORT, SHORT][random.usize(0..4)], random.bool());
-    if free == SHORT {
+    let (free, all) = ([ROOMY, LOW, SHORT, SHORT, FULL][random.usize(0..5)], random.bool());
+    if free <= SHORT {
         world.count(if all { "fault: all disks fill" } else { "fault: one disk fills" });
     }
     let size = world.machines.borrow().len();

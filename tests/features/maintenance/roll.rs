@@ -64,7 +64,9 @@ async fn there_and_back(release: &str, size: usize) {
             assert!(members.iter().all(|it| it.client_ur_ls.len() == 1), "{members:?}");
         }
         assert_eq!((log.matches(name).count(), turns.last()), (size, Some(&leader)), "{log}");
-        assert!(!log.contains("warning"), "{log}");
+        // etcd cannot probe its disks.
+        let is_expected = |line: &str| line.contains("Every disk completes a write");
+        assert!(log.lines().all(|it| !it.contains("warning") || is_expected(it)), "{log}");
     }
     recorder.verify(&cluster, &all).await;
 }

@@ -67,6 +67,7 @@ fn touch_all(m: &Metrics) {
     m.limit_last_refusal.with(&["pods"]).set(1);
     m.disk_free_bytes.with(&["data"]).set(1);
     m.disk_size_bytes.with(&["data"]).set(1);
+    m.disk_free_inodes.with(&["data"]).set(1);
     m.leader_moves.with(&["priority"]).increment(1);
     m.comparisons.with(&["equal"]).increment(1);
     m.scrub_bytes.with(&["wal"]).increment(1);

@@ -2,6 +2,7 @@
 
 use engine_api::{Batch, Durability, Engine, Options, Table};
 use engine_conformance::Rng;
+use quorate_core::disk_space::engine_bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use super::persistent;
@@ -55,6 +56,34 @@ fn check(rows: u64, length: impl Fn(&mut Rng) -> usize) {
             let (size, in_use) = sizes(&*open());
             assert_agree(size, in_use, spare, &format!("{name}, reopened"));
         }
+    }
+}
+
+#[test]
+fn the_space_that_deletes_leave_within_pages_is_not_promised_to_new_rows() {
+    const ROWS: u64 = 20_000;
+    for built_in in persistent() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = built_in.open(dir.path(), &Options::defaults(built_in.about)).unwrap();
+        if !engine.reuses_free_space() {
+            continue;
+        }
+        let commit = |rows: std::ops::Range<u64>, write: &dyn Fn(&mut Batch, u64)| {
+            for first in rows.clone().step_by(500) {
+                let mut batch = Batch::default();
+                (first..rows.end.min(first + 500)).for_each(|n| write(&mut batch, n));
+                engine.commit(&batch, Durability::Durable).unwrap();
+            }
+        };
+        let put = |batch: &mut Batch, n| batch.put(Table::Key, key(n), vec![7; 300]);
+        commit(0..ROWS, &put);
+        commit(0..ROWS / 2, &|batch, n| batch.delete(Table::Key, key(2 * n)));
+        let size = engine.size().unwrap();
+        let free = size - engine.size_after_reclaim().unwrap();
+        let promised = engine.value_file().map_or(free, |file| file.other_free_bytes);
+        commit(ROWS..ROWS + promised / engine_bytes(1, 317), &put);
+        let grown = engine.size().unwrap().saturating_sub(size);
+        assert!(grown <= 4 * SLACK, "{}: {promised} promised, {grown} grown", built_in.name());
     }
 }
 

@@ -123,6 +123,8 @@ pub struct Member {
     pub failpoint_port: u16,
     pub failpoints: String,
     pub token: String,
+    /// The user to run as, if it is not that of the test.
+    pub user: Option<u32>,
     /// Further environment variables.
     pub env: Vec<(&'static str, PathBuf)>,
     pub initial: Initial,
@@ -222,6 +224,7 @@ impl Cluster {
             failpoint_port: free_port(),
             failpoints: String::new(),
             token: TOKEN.to_string(),
+            user: None,
             env: Vec::new(),
             initial,
             initial_cluster: String::new(),
@@ -270,6 +273,7 @@ impl Cluster {
             advertised_peer: Some(member.peer_url.clone()),
             initial_cluster: Some(member.initial_cluster.clone()),
             args: [&args[..], &self.options.args, &member.args].concat(),
+            user: member.user,
             has_full_segments: self.options.has_full_segments,
             ..Setup::at(self.dir.clone(), client, peer)
         };

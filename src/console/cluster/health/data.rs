@@ -1,5 +1,7 @@
 //! Checks that the members keep up and hold the same data.
 
+use quorate_proto::PROBE_FAILED;
+
 use super::{Evidence, names};
 use crate::cluster::problems::{critical, warning};
 use crate::cluster::{Cluster, Member, Progress, Status};
@@ -7,6 +9,23 @@ use crate::cluster::{Cluster, Member, Progress, Status};
 /// The WAL lag above which a member is reported: half the default heartbeat interval. A member that
 /// is usually part of the quorum has no lag at all.
 const WAL_LAG_SECONDS: f64 = 0.05;
+
+const CHECK_DISK: &str = "Look for disk errors and other load: journalctl -k, iostat -x 1.";
+
+/// Judges the probes that a survey has asked for.
+pub(super) fn disks(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    let mut unprobed = Vec::new();
+    for (member, status) in cluster.inside() {
+        if let Some(why) = status.errors.iter().find_map(|error| error.strip_prefix(PROBE_FAILED)) {
+            let title = format!("A disk of {} does not write: {why}", member.called());
+            evidence.disqualify(member, critical(title, CHECK_DISK));
+        } else if !member.metrics.as_ref().is_some_and(|metrics| metrics.signs.has_probed_disks) {
+            unprobed.push(member);
+        }
+    }
+    evidence.unknown_for("no probe of the disks is reported by", unprobed);
+}
 
 pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
     evidence.needs_all(cluster);
@@ -28,10 +47,13 @@ pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
             }
         }
         let Some(metrics) = &member.metrics else { continue };
-        if metrics.signs.disk_stalled {
-            let advice = "Look for disk errors and other load: journalctl -k, iostat -x 1.";
-            evidence
-                .disqualify(member, critical(format!("The WAL disk of {name} is stalled"), advice));
+        if metrics.signs.disk.is_some_and(|disk| disk.is_waiting) {
+            // The claim about space has the cause and the advice.
+            evidence.unknown(format!("{name} waits for disk space"));
+        } else if metrics.signs.disk_stalled {
+            let disk = if metrics.signs.data_disk_stalled { "data" } else { "WAL" };
+            let title = format!("The {disk} disk of {name} is stalled");
+            evidence.disqualify(member, critical(title, CHECK_DISK));
         } else if metrics.signs.wal_lag_seconds > WAL_LAG_SECONDS {
             let lag_ms = metrics.signs.wal_lag_seconds * 1000.0;
             let problem = warning(

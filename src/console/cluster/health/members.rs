@@ -7,9 +7,15 @@ use crate::cluster::problems::{Problem, critical, warning};
 use crate::cluster::{Cluster, GivenEndpoint, Member, Silence, State, View};
 
 /// Counts the voters that may be able to acknowledge entries. A voter with a stalled disk may
-/// respond to calls, but acknowledges nothing.
+/// respond to calls, but acknowledges nothing, unless only its engine waits.
 fn working_voters(cluster: &Cluster) -> usize {
-    let is_stalled = |it: &Member| it.metrics.as_ref().is_some_and(|it| it.signs.disk_stalled);
+    let is_stalled = |it: &Member| {
+        it.metrics.as_ref().map(|it| &it.signs).is_some_and(|signs| {
+            let may_be_engine =
+                signs.data_disk_stalled || signs.disk.is_some_and(|disk| disk.is_waiting);
+            signs.disk_stalled && (signs.unsynced_entries > 0 || !may_be_engine)
+        })
+    };
     cluster.voters().filter(|voter| voter.state != State::Down && !is_stalled(voter)).count()
 }
 

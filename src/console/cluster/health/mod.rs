@@ -37,6 +37,7 @@ pub enum Claim {
     Certificates,
     Alarms,
     Space,
+    Disks,
 }
 
 type Rule = fn(&Cluster, &mut Evidence);
@@ -51,6 +52,9 @@ const CLAIMS: [(Claim, &str, Rule); 8] = [
     (Claim::Alarms, "No alarm is raised", space::alarms),
     (Claim::Space, "There is room in the quota and on the disks", space::quota),
 ];
+
+/// This claim is made only if the survey has asked the members to probe their disks.
+const PROBED: (Claim, &str, Rule) = (Claim::Disks, "Every disk completes a write", data::disks);
 
 /// Ordered from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug, Serialize)]
@@ -139,7 +143,7 @@ fn names<'a>(members: impl IntoIterator<Item = &'a Member>) -> String {
 /// Returns the verdict, and the problems that refute its claims.
 pub(super) fn judge(cluster: &Cluster) -> (Health, Vec<Problem>) {
     let (mut health, mut problems) = (Health::default(), Vec::new());
-    for (claim, statement, rule) in CLAIMS {
+    for (claim, statement, rule) in CLAIMS.into_iter().chain(cluster.is_probed.then_some(PROBED)) {
         let mut evidence = Evidence::default();
         rule(cluster, &mut evidence);
         let titles = Vec::from_iter(evidence.refutations.iter().map(|it| it.title.clone()));

@@ -2,7 +2,7 @@
 //! member.
 
 use super::Evidence;
-use crate::cluster::metrics::Disk;
+use crate::cluster::metrics::{Disk, Volume};
 use crate::cluster::problems::{MIB, Problem, critical, warning};
 use crate::cluster::{Alarm, Cluster, Member, Status};
 
@@ -15,6 +15,11 @@ const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
 /// A member that is short of space has to free this much to recover, so shrinking a smaller
 /// database does not help.
 const SMALL_FILE_BYTES: f64 = 16.0 * MIB;
+const FEW_INODES: f64 = 100.0;
+/// A defragmentation leaves half of this free, or half of all free space.
+const COPY_KEEPS: f64 = 64.0 * MIB;
+const DATA_DISK: &str = "The disk of its data";
+const WAL_DISK: &str = "The disk of its WAL (--wal-dir)";
 /// Large stores need a longer timeout than the default of `ctl`.
 const PATIENT: &str = "--command-timeout=10m";
 const SHOW_USAGE: &str = "du --history --largest";
@@ -33,7 +38,56 @@ struct Usage {
 }
 
 fn is_nearly_full(disk: &Disk) -> bool {
-    disk.is_short || disk.room < DISK_ROOM_BYTES.min(disk.size * (1.0 - QUOTA_SHARE))
+    let size = disk.wal.map_or(disk.data.size, |wal| wal.size.min(disk.data.size));
+    let is_small = disk.room < DISK_ROOM_BYTES.min(size * (1.0 - QUOTA_SHARE));
+    disk.is_short || is_small || lacks_inodes(disk).is_some()
+}
+
+/// Returns the name of a file system with few free inodes, and their number.
+fn lacks_inodes(disk: &Disk) -> Option<(&'static str, f64)> {
+    let few = |volume: Volume| volume.free_inodes.filter(|inodes| *inodes < FEW_INODES);
+    let of_wal = disk.wal.and_then(few).map(|inodes| (WAL_DISK, inodes));
+    few(disk.data).map(|inodes| (DATA_DISK, inodes)).or(of_wal)
+}
+
+/// Whether the disk of `member` has room for the copy of a defragmentation, as far as is known.
+fn can_defragment((member, status): (&Member, &Status)) -> bool {
+    let Some(disk) = member.metrics.as_ref().and_then(|it| it.signs.disk) else { return true };
+    let estimate = disk.data.free - disk.data.free.min(COPY_KEEPS) / 2.0;
+    status.db_size_in_use as f64 <= disk.copy_room.unwrap_or(estimate)
+}
+
+/// Returns the advice for a full disk that no change of the store would relieve.
+fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
+    const MAKE_ROOM: &str = "Remove other files from it, or enlarge it.";
+    let (file, Volume { size, free, .. }) = (status.db_size as f64, disk.data);
+    if let Some((name, inodes)) = lacks_inodes(disk) {
+        return Some(format!("{name} has {inodes} free inodes (df --inodes). {MAKE_ROOM}"));
+    }
+    // A member needs half as much room for its WAL as for its data.
+    let data_room = free + file - status.db_size_in_use as f64;
+    if let Some(wal) = disk.wal.filter(|wal| 2.0 * wal.free < data_room) {
+        let (free, size) = (mib(wal.free), mib(wal.size));
+        return Some(format!(
+            "{WAL_DISK} has {free} of {size} free, and holds no keys. {MAKE_ROOM}"
+        ));
+    }
+    let state = describe(disk, status);
+    if disk.is_waiting {
+        Some(format!("{state} Deletes and compactions wait too. {MAKE_ROOM}"))
+    } else if file < SMALL_FILE_BYTES.max((size - free) / 4.0) {
+        Some(format!(
+            "{state} So it is not the database that fills the disk. {MAKE_ROOM} The last resort is \
+             to restart the member with a lower --disk-reserve-bytes."
+        ))
+    } else {
+        None
+    }
+}
+
+fn describe(disk: &Disk, status: &Status) -> String {
+    let (size, free, file) = (mib(disk.data.size), mib(disk.data.free), mib(status.db_size as f64));
+    format!("Its disk of {size} has {free} free, and the database takes {file}.")
 }
 
 fn mib(bytes: f64) -> String {
@@ -110,9 +164,8 @@ fn filler(cluster: &Cluster, member: &Member, status: &Status) -> Filler {
     }
 }
 
-fn was_compacted(member: &Member) -> bool {
-    let metrics = member.metrics.as_ref();
-    metrics.and_then(|it| it.gauges.get("compactRevision")).is_some_and(|revision| *revision > 0.0)
+fn compact_revision(member: &Member) -> Option<f64> {
+    member.metrics.as_ref()?.gauges.get("compactRevision").copied()
 }
 
 /// Adds to `problem` the advice and commands that free space on `member`. Returns whether those
@@ -120,54 +173,66 @@ fn was_compacted(member: &Member) -> bool {
 fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status: &Status) -> bool {
     let usage = Usage::of(member, status);
     let defragment = format!("defrag --cluster {PATIENT}");
-    if let Some(disk) = usage.full_disk {
-        problem.advice += &format!(
-            " Its disk of {} has {} free, and the database takes {}. Remove other files or enlarge \
-             the disk, if you can.",
-            mib(disk.size),
-            mib(disk.free),
-            mib(status.db_size as f64)
-        );
-        if (status.db_size as f64) < SMALL_FILE_BYTES {
-            problem.advice += " So small a database frees too little. The last resort is to restart \
-                               the member with a lower --disk-reserve-bytes.";
-            return false;
+    let may_defragment = cluster.inside().all(can_defragment);
+    if let Some(disk) = &usage.full_disk {
+        if let Some(advice) = outside_cause(disk, status) {
+            problem.advice += &format!(" {advice}");
+            // A quota that is used up needs its own remedy too.
+            if disk.is_waiting || usage.quota_share.max(usage.physical_share) <= QUOTA_SHARE {
+                return false;
+            }
+        } else {
+            let state = describe(disk, status);
+            problem.advice += &format!(" {state} Make room on the disk, if you can.");
         }
     }
     if usage.is_cured_by_defragmentation() {
         let percent = usage.free_share * 100.0;
-        problem.advice += &format!(" {percent:.0} % of its file is free pages: defragment it.");
-        problem.add_command(&defragment);
-        return true;
+        problem.advice += &format!(" {percent:.0} % of its file is free pages");
+        if may_defragment {
+            problem.advice += ": defragment it.";
+            problem.add_command(&defragment);
+            return true;
+        }
+        problem.advice += ", but a disk has no room to defragment it.";
     }
+    let compact = format!("compaction --physical {} {PATIENT}", cluster.revision);
+    let may_compact = compact_revision(member).is_none_or(|at| at < cluster.revision as f64);
     problem.add_command(SHOW_USAGE);
-    problem.advice += match filler(cluster, member, status) {
-        Filler::LiveKeys => {
+    let filler = if may_compact { filler(cluster, member, status) } else { Filler::LiveKeys };
+    problem.advice += match (&filler, usage.full_disk) {
+        (Filler::LiveKeys, None) => {
             problem.advice += " Current keys seem to take the space. Delete those that are not \
-                               needed and check again";
-            problem.advice +=
-                if usage.full_disk.is_some() { "." } else { ", or raise --quota-backend-bytes." };
-            if !usage.is_quorate && was_compacted(member) {
+                               needed and check again, or raise --quota-backend-bytes.";
+            if !usage.is_quorate && compact_revision(member).is_some_and(|at| at > 0.0) {
                 problem.advice += " But first defragment: until its next writes, etcd counts the \
                                    pages that a compaction has freed as used.";
                 problem.add_command(&defragment);
             }
             return false;
         }
-        Filler::History => {
+        // Only a part of the keys may fit into one delete, and only a compaction makes room for the
+        // next part.
+        (Filler::LiveKeys, Some(_)) => {
+            " Current keys seem to take the space. Delete those that are not needed, compact, and \
+             check again. A delete that is too large says how many keys fit."
+        }
+        (Filler::History, _) => {
             " Old revisions seem to take the space. See whose they are, and compact."
         }
-        Filler::Either => {
+        (Filler::Either, _) => {
             " See whether current keys or old revisions take the space. Delete what is not needed, \
              and compact."
         }
     };
-    problem.advice += " After that, undo and history no longer reach these revisions.";
-    problem.add_command(&format!("compaction --physical {} {PATIENT}", cluster.revision));
-    if usage.counts_free_pages() {
+    if may_compact {
+        problem.advice += " After that, undo and history no longer reach these revisions.";
+        problem.add_command(&compact);
+    }
+    if usage.counts_free_pages() && may_defragment {
         problem.add_command(&defragment);
     }
-    true
+    !matches!(filler, Filler::LiveKeys)
 }
 
 fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
@@ -180,7 +245,7 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
     // or removed.
     let share = |(member, status): &(&Member, &Status)| {
         let usage = Usage::of(member, status);
-        let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.size);
+        let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.data.size);
         usage.quota_share.max(usage.physical_share).max(disk_share)
     };
     let fullest = cluster.inside().max_by(|a, b| share(a).total_cmp(&share(b)));
@@ -241,6 +306,13 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
     evidence.unknown_for("no quota is reported by", unknown);
     for (member, status) in cluster.inside() {
         let (name, usage) = (member.called(), Usage::of(member, status));
+        if usage.full_disk.is_some_and(|disk| disk.is_waiting) {
+            let title = format!("The disk of {name} is full, and it waits for space");
+            let mut problem = critical(title, "It goes on by itself once there is room.");
+            add_remedy(&mut problem, cluster, member, status);
+            evidence.disqualify(member, problem);
+            continue;
+        }
         let title = if usage.quota_share > QUOTA_SHARE {
             format!("{name} uses {:.0} % of its space quota", usage.quota_share * 100.0)
         } else if usage.physical_share > QUOTA_SHARE {
@@ -252,12 +324,12 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
         };
         let advice = match usage.full_disk {
             Some(_) => {
-                "A full disk stops its member. If no quorum has room, the cluster refuses writes instead."
+                "On a full disk, a member waits. If no quorum has room, the cluster refuses writes."
             }
             None => "At the limit, the cluster refuses writes.",
         };
         let mut problem = warning(title, advice);
-        // During a NOSPACE alarm, that problem carries the remedy, and a full disk stops no member
+        // During a NOSPACE alarm, that problem carries the remedy, and no disk fills further
         // because writes are refused.
         let is_alarmed = cluster.alarms.iter().any(|alarm| alarm.alarm == "NOSPACE");
         if !is_alarmed {

@@ -199,6 +199,65 @@ fn the_remedy_fits_what_takes_the_space() {
     assert_eq!(commands(5, 5, 100.0, true), "alarm");
 }
 
+/// The data disk has 400 MiB. `volumes` has the free MiB of it, and the size and the free MiB of
+/// the WAL's disk.
+fn disk_remedy(volumes: [u64; 3], [file, in_use]: [i64; 2], more: &str) -> (String, String) {
+    let [free, wal_size, wal_free] = volumes.map(|mib| mib << 20);
+    let cluster = judged(1, |it| {
+        let page = format!(
+            "quorate_db_live_bytes 0\nquorate_disk_room_bytes 0\nquorate_disk_short 1\n\
+             quorate_disk_size_bytes{{dir=\"data\"}} {}\nquorate_disk_free_bytes{{dir=\"data\"}} {free}\n\
+             quorate_disk_size_bytes{{dir=\"wal\"}} {wal_size}\nquorate_disk_free_bytes{{dir=\"wal\"}} {wal_free}\n\
+             etcd_debugging_mvcc_keys_total 1000\n{more}",
+            400 << 20
+        );
+        it.members[0].metrics = Some(Metrics::read(&page));
+        let status = status(it, 0);
+        (status.db_size, status.db_size_in_use) = (file << 20, in_use << 20);
+        status.errors.push("memberID:1 alarm:NOSPACE".to_owned());
+    });
+    let problem = cluster.problems.iter().find(|it| it.title.contains("no space")).unwrap();
+    let commands = Vec::from_iter(problem.commands.iter().map(|words| words[0].clone()));
+    (commands.join(" "), problem.advice.clone())
+}
+
+#[test]
+fn the_remedy_for_a_full_disk_names_that_disk_and_only_commands_that_work() {
+    let compacted = |at| format!("etcd_debugging_mvcc_compact_revision {at}");
+    let inodes = "quorate_disk_free_inodes{dir=\"data\"} 3".to_owned();
+    for (volumes, sizes, more, commands, advice) in [
+        ([300, 100, 20], [50, 50], String::new(), "", "WAL (--wal-dir) has 20 MiB of 100 MiB"),
+        ([300, 400, 300], [50, 50], inodes, "", "data has 3 free inodes"),
+        ([60, 400, 60], [40, 40], String::new(), "", "not the database that fills"),
+        ([60, 400, 60], [300, 300], compacted(4), "du compaction", "how many keys fit"),
+        ([60, 400, 60], [300, 300], compacted(5), "du", "Current keys"),
+        ([60, 400, 60], [300, 20], compacted(5), "defrag alarm", "free pages: defragment"),
+        ([28, 400, 28], [300, 59], compacted(5), "du", "no room to defragment"),
+        ([0, 400, 0], [300, 300], "quorate_disk_waiting 1".to_owned(), "", "wait too"),
+    ] {
+        let found = disk_remedy(volumes, sizes, &more);
+        assert!(found.0 == commands && found.1.contains(advice), "{advice}: {found:?}");
+    }
+}
+
+#[test]
+fn a_probe_proves_the_disks_only_of_members_that_report_it() {
+    let probed = |page: &str, error: Option<&str>| {
+        let cluster = judged(1, |it| {
+            it.is_probed = true;
+            it.members[0].metrics = Some(Metrics::read(page));
+            let error = error.map(|why| format!("{}{why}", quorate_proto::PROBE_FAILED));
+            status(it, 0).errors.extend(error);
+        });
+        let proof = cluster.health.proofs.last().unwrap();
+        assert_eq!(proof.claim, Claim::Disks);
+        (proof.verdict, cluster.health.unsound.values().any(|why| why.contains("does not write")))
+    };
+    assert_eq!(probed("quorate_disk_probes_total 1", None), (Verdict::Proved, false));
+    assert_eq!(probed("", None), (Verdict::Unknown, false));
+    assert_eq!(probed("quorate_disk_probes_total 1", Some("late")), (Verdict::Refuted, true));
+}
+
 /// Runs one survey per second, passing its number to `change`, and returns a character for each
 /// answer.
 fn answers(size: u64, goal: &Goal, change: impl Fn(u64, &mut Cluster)) -> String {

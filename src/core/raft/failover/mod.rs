@@ -58,19 +58,22 @@ pub enum MoveCause {
     /// This member has won a fast election.
     LinkDown,
     StalledDisk,
+    /// The leader applies nothing, but another voter does.
+    StalledApply,
     SlowDisk,
     Priority,
 }
 
 impl MoveCause {
-    pub const ALL: [MoveCause; 4] =
-        [Self::LinkDown, Self::StalledDisk, Self::SlowDisk, Self::Priority];
+    pub const ALL: [MoveCause; 5] =
+        [Self::LinkDown, Self::StalledDisk, Self::StalledApply, Self::SlowDisk, Self::Priority];
 
     /// The name in logs and metrics.
     pub fn label(self) -> &'static str {
         match self {
             Self::LinkDown => "link_down",
             Self::StalledDisk => "stalled_disk",
+            Self::StalledApply => "stalled_apply",
             Self::SlowDisk => "slow_disk",
             Self::Priority => "priority",
         }

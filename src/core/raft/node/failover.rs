@@ -125,6 +125,12 @@ impl Node {
         }
     }
 
+    /// Reports that the disk of `peer` is stalled, so that its priority does not make it the
+    /// leader.
+    pub fn report_stalled(&mut self, peer: MemberId) {
+        self.failover.placement.probations.failed(peer.0);
+    }
+
     /// Whether this member has lost its leader, and cannot reach a quorum to elect another.
     pub fn is_isolated(&self) -> bool {
         self.failover.is_fast
@@ -170,13 +176,14 @@ impl Node {
         }
     }
 
-    pub(super) fn move_leader(&mut self, to: MemberId, cause: MoveCause) {
+    /// Transfers leadership, and records why.
+    pub fn move_leader(&mut self, to: MemberId, cause: MoveCause) {
         self.failover.moved = Some(LeaderMove { cause, from: self.id(), to });
         self.transfer_leader(to);
     }
 
     /// On a leader, returns the other voters, the best successor first.
-    pub(super) fn successors(&self) -> Vec<MemberId> {
+    pub fn successors(&self) -> Vec<MemberId> {
         let sorted = self.failover.placement.successors(&self.followers());
         sorted.into_iter().map(|follower| MemberId(follower.id)).collect()
     }

@@ -1,13 +1,15 @@
-//! Raises this member's NOSPACE alarm, and grants extra quota after such an alarm is lifted.
+//! Tells the space manager of exceeded quotas and large writes, and grants extra quota after a
+//! NOSPACE alarm is lifted.
 
+use quorate_core::disk_space::engine_bytes;
 use quorate_core::quota::Limit;
+use quorate_core::space_account::SMALL_DELETE_BYTES;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Applier;
-use crate::actors::monitor::QuotaExceeded;
-use crate::actors::raft::Requests;
 use crate::actors::request::ProposalResult;
 use crate::runtime::spawn::task;
+use crate::state::shared::{Overlay, SpaceEvent};
 
 impl Applier {
     /// Raises the NOSPACE alarm, because request `id` exceeded `limit`. The caller gets `result`
@@ -15,18 +17,26 @@ impl Applier {
     /// instead, although the request took effect.
     pub(super) fn raise_nospace(&mut self, id: u64, limit: Limit, result: ProposalResult) {
         let Some(mut waiter) = self.waiters.remove(id) else { return };
-        let alarm = self.deps.shared.next_id();
-        self.deps.monitor.do_send(QuotaExceeded(limit));
-        let (request, raised) = Requests::own(alarm, self.deps.shared.nospace_alarm());
-        self.deps.raft.do_send(request);
+        let raised = self.deps.shared.raise_nospace(limit);
         task(async move {
             tokio::select! {
                 biased;
                 // Reply even if raising the alarm failed, because the request took effect.
-                _ = raised => waiter.answer(result),
+                () = raised => waiter.answer(result),
                 () = waiter.closed() => {}
             }
         });
+    }
+
+    /// Reports what the overlay has gained since `before`, if that is much. This has to precede the
+    /// replies, with which the claims of deletes end.
+    pub(super) fn report_spent(&self, before: Overlay) {
+        let Overlay { index, rows, bytes } = self.overlay();
+        let bytes =
+            engine_bytes(rows.saturating_sub(before.rows), bytes.saturating_sub(before.bytes));
+        if bytes > SMALL_DELETE_BYTES / 2 {
+            self.deps.shared.tell_space(SpaceEvent::Spent(index, bytes));
+        }
     }
 
     /// Call this when alarms were raised or lifted. After a NOSPACE alarm, clients need extra quota
@@ -38,7 +48,8 @@ impl Applier {
         // own alarm is lifted, or it would raise that alarm again.
         let own = self.machine.alarms.has(local, kind);
         let was_own = std::mem::replace(&mut self.own_nospace, own);
-        if std::mem::replace(&mut self.nospace, nospace) && !nospace || was_own && !own {
+        let was_raised = std::mem::replace(&mut self.nospace, nospace);
+        if (was_raised && !nospace) || (was_own && !own) {
             let shared = &self.deps.shared;
             shared.set_lifted(self.options.quota.lifted(shared.sizes().live));
         }

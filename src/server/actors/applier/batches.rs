@@ -43,6 +43,7 @@ use crate::actors::committer::{BatchCommitted, Commit};
 use crate::actors::invariants::uphold;
 use crate::actors::raft::{AwaitSynced, VersionLowered};
 use crate::actors::snapshotter::TakeSnapshot;
+use crate::state::shared::Overlay;
 
 /// Commits all applied entries to the engine, and syncs it. Replies with the last durable index.
 #[derive(Message)]
@@ -157,7 +158,7 @@ impl Applier {
         }
         self.metrics.overlay_writes.set(self.machine.store.now().uncommitted() as f64);
         self.overlay_used.set(self.machine.store.overlay_bytes() as f64);
-        self.deps.shared.disk.set_overlay_bytes(self.machine.store.overlay_bytes());
+        self.deps.shared.disk.set_overlay(self.overlay());
         match self.batches.rule.decide(self.unbatched()) {
             Action::Cut => self.cut(ctx),
             Action::StartTimer(interval) => {
@@ -169,6 +170,12 @@ impl Applier {
             }
             Action::Wait => {}
         }
+    }
+
+    pub(super) fn overlay(&self) -> Overlay {
+        let store = &self.machine.store;
+        let (rows, bytes) = (store.now().uncommitted() as u64, store.overlay_bytes() as u64);
+        Overlay { index: self.machine.applied(), rows, bytes }
     }
 
     fn unbatched(&self) -> Unbatched {
@@ -270,6 +277,7 @@ impl Applier {
             self.publish_local(|local| local.push_v2(commit.index, v2.clone()));
         }
         self.batches.in_flight = waits;
+        self.deps.shared.disk.set_commit_due(Some(commit.due(self.deps.shared.now())));
         self.deps.committer.do_send(commit);
     }
 

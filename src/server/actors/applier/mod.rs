@@ -54,7 +54,6 @@ use crate::actors::committer::BatchCommitter;
 use crate::actors::compactor::{Compacted, StoreReplaced};
 use crate::actors::invariants::uphold;
 use crate::actors::lease::{LeaseChanges, LeasesReplaced, Promoted};
-use crate::actors::monitor::QuotaExceeded;
 use crate::actors::peer_messages::Members;
 use crate::actors::raft::{Applied, DropWaiters, RaftActor};
 use crate::actors::snapshotter::{Installed, TakeSnapshot};
@@ -66,7 +65,7 @@ use crate::state::shared::{LocalState, Shared};
 pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};
 pub use publish::{SetCompactionHashes, SetDiverged, SnapshotRecorded};
-pub use save_index::SaveIndex;
+pub use save_index::{IndexDropped, SaveIndex};
 pub use state_at::StateAt;
 
 use backlog::Backlog;
@@ -153,7 +152,6 @@ pub struct Dependencies {
     pub store_replaced: Recipient<StoreReplaced>,
     pub snapshotter: Recipient<TakeSnapshot>,
     pub installed: Recipient<Installed>,
-    pub monitor: Recipient<QuotaExceeded>,
     pub installer: Installer,
     /// The peer network.
     pub peers: Recipient<Members>,
@@ -247,6 +245,7 @@ impl Applier {
                 self.stop_removed(ctx);
             }
         }
+        let overlay = self.deps.shared.disk.limits_deletes().then(|| self.overlay());
         let mut applied = match self.apply_entries(&apply.entries) {
             Ok(applied) => applied,
             Err(error) => {
@@ -258,6 +257,9 @@ impl Applier {
             }
         };
 
+        if let Some(before) = overlay {
+            self.report_spent(before);
+        }
         self.prepare_readers(&mut applied.effects);
         let previous = self.publish(&applied.effects);
 

@@ -13,18 +13,28 @@ use actix::prelude::*;
 use engine_api::Batch;
 use quorate_core::mvcc::save_schedule::Schedule;
 use quorate_core::mvcc::saved_index::{Encoder, SavePoint};
+use quorate_core::space_account::Writer;
 use quorate_storage::index_file::{IndexFile, NewFile};
 use tokio::sync::oneshot;
 
 use super::Applier;
 use crate::actors::answer;
 use crate::runtime::spawn::blocking;
+use crate::state::shared::SpaceClaim;
 
 /// Saves the key index without throttling, if that would speed up the next start. Replies when
 /// done.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct SaveIndex(pub oneshot::Sender<()>);
+
+/// The file of the saved index was removed, to make room on the disk.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct IndexDropped;
+
+/// The disk space that a save claims for each revision, with its share of the keys.
+const REVISION_BYTES: u64 = 64;
 
 /// The pause for each MiB written, which limits a background save to 20 MiB/s.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -105,8 +115,13 @@ impl Applier {
     pub(super) fn write_index(&mut self, encoder: Encoder, ctx: &mut Context<Self>) {
         let Some(file) = self.saving.file.clone() else { return };
         let basis = encoder.basis;
-        let written = write(file, encoder, self.saving.hurry.clone()).into_actor(self);
-        ctx.spawn(written.map(move |written, this, ctx| {
+        let (shared, hurry) = (self.deps.shared.clone(), self.saving.hurry.clone());
+        let bytes = self.machine.store.now().index().revisions() as u64 * REVISION_BYTES;
+        let written = async move {
+            let claim = shared.claim_space(Writer::SavedIndex, bytes).await;
+            write(file, encoder, hurry, claim.map_err(|_| io::ErrorKind::StorageFull)?).await
+        };
+        ctx.spawn(written.into_actor(self).map(move |written, this, ctx| {
             let now = this.deps.shared.now();
             this.saving.under_way = false;
             let is_void = std::mem::take(&mut this.saving.is_void);
@@ -116,6 +131,10 @@ impl Applier {
                     this.saving.schedule.saved(basis, bytes, now);
                     tracing::debug!(revision = basis.revision, bytes, "saved the index");
                     this.look_at_index(ctx);
+                }
+                Err(error) if error.kind() == io::ErrorKind::StorageFull => {
+                    this.saving.schedule.failed(now);
+                    tracing::debug!("the index is not saved, because the disk is low on space");
                 }
                 Err(error) => {
                     this.saving.schedule.failed(now);
@@ -182,8 +201,21 @@ impl Handler<SaveIndex> for Applier {
     }
 }
 
+impl Handler<IndexDropped> for Applier {
+    type Result = ();
+
+    fn handle(&mut self, _: IndexDropped, _: &mut Self::Context) {
+        self.saving.schedule.forget();
+    }
+}
+
 /// Writes the file in chunks on the blocking pool, and returns its size.
-async fn write(file: IndexFile, encoder: Encoder, hurry: Arc<AtomicBool>) -> io::Result<u64> {
+async fn write(
+    file: IndexFile,
+    encoder: Encoder,
+    hurry: Arc<AtomicBool>,
+    claim: SpaceClaim,
+) -> io::Result<u64> {
     /// The state after writing a chunk: the remaining work, or the size of the finished file.
     enum Step {
         Left(Box<Encoder>, NewFile),
@@ -201,7 +233,11 @@ async fn write(file: IndexFile, encoder: Encoder, hurry: Arc<AtomicBool>) -> io:
         if !hurries {
             tokio::time::sleep(PAUSE).await;
         }
+        let is_revoked = claim.is_revoked();
         let next = blocking(move || {
+            if is_revoked {
+                return Err(io::ErrorKind::StorageFull.into());
+            }
             let Some(piece) = encoder.next() else { return new.finish().map(Step::Done) };
             new.append(&piece)?;
             if !hurries {

@@ -1,5 +1,6 @@
 //! Exports a snapshot for a peer, a client or the backup, without pausing the applier.
 
+use std::cell::Cell;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
@@ -12,12 +13,12 @@ use engine_shared::files::free_bytes;
 use futures_util::{Stream, stream};
 use quorate_core::bbolt::ExportTarget;
 use quorate_storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
-use quorate_storage::outgoing::{Database, Producer, STALL_TIMEOUT};
+use quorate_storage::outgoing::{Database, Permit, Producer, STALL_TIMEOUT};
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
 use crate::runtime::spawn::{blocking, blocks_here};
-use crate::state::shared::{PublishedState, Shared};
+use crate::state::shared::{PublishedState, Shared, SpaceClaim};
 
 /// Exports a snapshot for a peer. It includes at least all entries that were applied before this
 /// call. The temporary file is created in `dir`, and is removed on failure.
@@ -31,12 +32,20 @@ pub async fn export(
 ) -> Result<ExportedSnapshot, ExportError> {
     let dir = dir.to_path_buf();
     let (deliver, delivery) = oneshot::channel();
+    let claim = shared.claim_snapshot().await;
     let producing = with_flushed(shared, applier, move |shared, now, is_wanted| {
-        with_producer(ExportTarget::Member, &dir, shared.sizes().live, is_wanted, |producer| {
-            let v2_at = |index| shared.v2_at(index);
-            let deliver = |exported| drop(deliver.send(exported));
-            produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
-        })
+        with_producer(
+            ExportTarget::Member,
+            &dir,
+            shared.sizes().live,
+            claim,
+            is_wanted,
+            |producer| {
+                let v2_at = |index| shared.v2_at(index);
+                let deliver = |exported| drop(deliver.send(exported));
+                produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
+            },
+        )
     });
     // If the database is streamed, the producer keeps running after this returns.
     let exported = tokio::select! {
@@ -47,18 +56,22 @@ pub async fn export(
     if shared.exit.failed() { Err(ExportError::Stopped) } else { Ok(exported) }
 }
 
-/// Calls `work` with a producer that checks the free space in `dir`.
+/// Calls `work` with a producer that checks the free space in `dir`. Without a `claim`, it streams.
 pub fn with_producer<T>(
     target: ExportTarget,
     dir: &Path,
     live_bytes: u64,
+    claim: Option<SpaceClaim>,
     is_wanted: &dyn Fn() -> bool,
     work: impl FnOnce(&Producer<'_>) -> T,
 ) -> T {
     // In the simulator, report the free space as unknown. A simulation must not depend on the real
     // disk, and has no second thread to read a streamed database.
     let free_bytes = &|| free_bytes(dir).filter(|_| !blocks_here());
-    work(&Producer { target, dir, free_bytes, live_bytes, stall_timeout: STALL_TIMEOUT, is_wanted })
+    let claim = if blocks_here() { Some(SpaceClaim::default()) } else { claim };
+    let permit = Cell::new(claim.map(|claim| Arc::new(claim) as Arc<dyn Permit>));
+    let stall_timeout = STALL_TIMEOUT;
+    work(&Producer { target, dir, free_bytes, live_bytes, permit, stall_timeout, is_wanted })
 }
 
 /// Reads `db` in chunks of `bytes`, on the blocking pool.

@@ -54,6 +54,7 @@ impl RaftActor {
         let text = match cause {
             MoveCause::LinkDown => "won a fast election, because the leader's connections closed",
             MoveCause::StalledDisk => "transferring leadership, because the WAL's disk hangs",
+            MoveCause::StalledApply => "transferring leadership, because this member cannot apply",
             MoveCause::SlowDisk => "transferring leadership, because the WAL's disk is slow",
             MoveCause::Priority => "transferring leadership to a member with a higher priority",
         };

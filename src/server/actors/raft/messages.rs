@@ -1,6 +1,7 @@
 //! The messages to the raft actor.
 
 use actix::prelude::*;
+use bytes::Bytes;
 use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::raft::failover::Announcement;
@@ -24,8 +25,12 @@ impl Requests {
     /// Builds the request for an internal command of this member. Raft drops the proposal if the
     /// returned receiver is dropped.
     pub fn own(id: u64, command: Command) -> (Self, oneshot::Receiver<ProposalResult>) {
-        let (data, (reply, result)) =
-            (LoggedCommand::new(id, command).encode(), oneshot::channel());
+        Requests::encoded(id, LoggedCommand::new(id, command).encode())
+    }
+
+    /// Like [`Requests::own`], for an entry that is encoded already.
+    pub fn encoded(id: u64, data: Bytes) -> (Self, oneshot::Receiver<ProposalResult>) {
+        let (reply, result) = oneshot::channel();
         let proposals = vec![Proposal { id, data, reply: reply.into() }];
         (Requests { proposals, reads: Vec::new() }, result)
     }

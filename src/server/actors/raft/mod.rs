@@ -40,7 +40,6 @@ use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_core::raft::{Node, Output};
 use quorate_telemetry::metrics::Metrics;
-use tokio::time::Instant;
 
 use crate::actors::applier::Applier;
 use crate::actors::lease::LeaderChanged;
@@ -50,6 +49,7 @@ use crate::runtime::exit::Exit;
 use crate::state::replication_stats::AppendStats;
 use crate::state::shared::Shared;
 use apply_queue::ApplyQueue;
+use disk_stall::Stalls;
 use leadership::PauseDetector;
 use persist::WalProgress;
 use proposals::Proposals;
@@ -94,7 +94,7 @@ pub struct RaftActor {
     applies: ApplyQueue,
     retention: Retention,
     pauses: PauseDetector,
-    disk_stalled_since: Option<Instant>,
+    stalls: Stalls,
     /// Append statistics for `/v2/stats`. `None` unless the v2 API is served.
     append_stats: Option<AppendStats>,
 
@@ -123,6 +123,7 @@ impl RaftActor {
         node.limit_backlog(backlog_bytes_max.saturating_mul(2));
         RaftActor {
             wal: WalProgress::new(&node),
+            stalls: Stalls::new(&node),
             node,
             deps,
             options,
@@ -132,7 +133,6 @@ impl RaftActor {
             applies: ApplyQueue::default(),
             retention: Retention::new(share),
             pauses: PauseDetector::new(),
-            disk_stalled_since: None,
             append_stats: options.count_appends.then(AppendStats::default),
             is_drive_scheduled: false,
             work: 0,

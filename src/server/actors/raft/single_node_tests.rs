@@ -9,6 +9,8 @@ use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
 use super::tests::proposal;
+use tokio::time::Instant;
+
 use super::*;
 use crate::actors::request::{Proposal, ProposalResult, RequestError};
 use crate::actors::test_support::{self, LOCAL, Rig, TIMEOUT, hang};

@@ -12,6 +12,8 @@ use quorate_storage::wal;
 use tokio::sync::oneshot;
 
 use super::apply_queue::take_part;
+use tokio::time::Instant;
+
 use super::*;
 use crate::actors::applier::{Flush, SetDiverged};
 use crate::actors::request::{Proposal, ProposalResult};

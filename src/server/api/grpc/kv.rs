@@ -73,8 +73,7 @@ impl Kv {
         }
     }
 
-    /// Validates a request. To match etcd, callers must report a quota error in preference to a
-    /// validation error.
+    /// Validates a request.
     pub(super) fn check<Q: Authorize>(&self, request: &Q) -> Result<(), Status> {
         request.check(self.0.member.limits().txn_ops_max)
     }
@@ -109,9 +108,7 @@ impl Kv {
     ) -> Result<pb::PutResponse, Status> {
         let (member, checked) = (&self.0.member, self.check(&request));
         let command = Command::Put(request);
-        member.check_quota(&command).await?;
-        checked?;
-        member.check_alarm(&command).await?;
+        member.check_write(&command, || checked).await?;
         let _room = self.reserve_storage(&command, &principal, origin).await?;
         let cost = write_cost(&command, &member.published().store);
         let _admitted = self.reserve_write(origin, origin.flow(&principal), cost).await?;
@@ -134,18 +131,19 @@ impl Kv {
         principal: Principal,
         origin: RequestContext<'_>,
     ) -> Result<Answer<pb::TxnResponse>, Status> {
-        let command = Command::Txn(request);
-        self.0.member.check_quota(&command).await?;
+        let (member, command) = (&self.0.member, Command::Txn(request));
         let Command::Txn(request) = &command else { unreachable!("made above") };
-        self.check(request)?;
+        let validate = || {
+            self.check(request)?;
+            let is_duplicate =
+                validate::puts_after_open_delete(request) && member.needs_etcd_compat();
+            if is_duplicate { Err(status::duplicate_key()) } else { Ok(()) }
+        };
+        member.check_write(&command, validate).await?;
         if validate::is_read_only(request) {
             let Command::Txn(request) = command else { unreachable!("made above") };
             return self.read_only(request, principal, origin).await;
         }
-        if validate::puts_after_open_delete(request) && self.0.member.needs_etcd_compat() {
-            return Err(status::duplicate_key());
-        }
-        self.0.member.check_alarm(&command).await?;
         let _room = self.reserve_storage(&command, &principal, origin).await?;
         self.write(command, principal, origin).await
     }
@@ -199,6 +197,14 @@ impl Kv {
         let (cost, returned) = {
             let store = &member.published().store;
             (write_cost(&command, store), reply_query(&command, store))
+        };
+        // The refusal tells how many keys there are. A caller without the permission gets its error
+        // from the applier instead.
+        let is_permitted =
+            || check(&member.published(), &principal, &need_of_entry(&command)).is_ok();
+        let _claim = match member.limits_deletes() && is_permitted() {
+            true => Box::pin(member.claim_tombstones(&command)).await?,
+            false => None,
         };
         let mut bytes = 0;
         if let Some(query) = returned {

@@ -59,8 +59,7 @@ impl Lease {
             request.id = member.new_lease().0;
         }
         let command = Command::LeaseGrant(request);
-        member.check_quota(&command).await?;
-        member.check_alarm(&command).await?;
+        member.check_write(&command, || Ok::<_, Status>(())).await?;
         let _admitted = member.admit_write(origin.flow(&principal), Cost::default()).await?;
         propose(&self.0, &principal, command).await
     }

@@ -14,6 +14,7 @@ use quorate_core::cluster::membership::Version;
 use quorate_core::command::Command;
 use quorate_core::mvcc::hash::hash_all;
 use quorate_core::types::MemberId;
+use quorate_proto::PROBE_DISKS;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::downgrade_request::DowngradeAction;
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
@@ -74,12 +75,7 @@ impl Maintenance {
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
-        // Report where the WAL ends, because after a loss of quorum an operator has to choose the
-        // member with the highest index.
-        if let Some(synced) = member.stalled_at().filter(|_| leader.is_none() || member.is_fenced())
-        {
-            errors.push(format!("the disk is stalled: the WAL ends at raft index {synced}"));
-        }
+        errors.extend(member.stall());
         errors.extend(now.alarms.list(None).into_iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
             // This is protobuf's text format, which omits fields that are 0.
@@ -243,7 +239,14 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         &self,
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
-        let run = |_, _| async { Maintenance::status(self) };
+        let wants_probe = request.metadata().contains_key(PROBE_DISKS);
+        let run = |_, _| async {
+            let member = &self.access.member;
+            let failure = if wants_probe { member.probe_disks().await.err() } else { None };
+            let mut status = Maintenance::status(self)?;
+            status.errors.extend(failure);
+            Ok(status)
+        };
         unary(&self.access, Method::Status, |_| true, request, run).await
     }
 

@@ -191,12 +191,13 @@ async fn gather(
     is_wanted: impl Fn() -> bool + Send + 'static,
 ) -> Result<Database, Status> {
     let (deliver, delivery) = oneshot::channel();
+    let claim = member.claim_snapshot().await;
     let producing = blocking(move || {
         let engine = member.now().engine.clone();
         let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
         let live_bytes = engine.size_in_use().map_err(|error| member.engine_error(&error))?;
         let view = engine.view().map_err(|error| member.engine_error(&error))?;
-        with_producer(ExportTarget::Client, &dir, live_bytes, &is_wanted, |producer| {
+        with_producer(ExportTarget::Client, &dir, live_bytes, claim, &is_wanted, |producer| {
             producer.run(&*view, |db| drop(deliver.send(db)))
         })
         .map_err(|error| member.engine_error(&error))
@@ -208,14 +209,22 @@ async fn gather(
 }
 
 /// Sends `db`, then its SHA-256 in a separate message. Returns false if the client has
-/// disconnected, or if the transfer was aborted because it stalled.
+/// disconnected, or if the transfer was aborted because it stalled while its slot or its disk
+/// space was needed.
 fn send_chunks(
     mut db: Database,
     version: String,
     chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     sending: &Transfer,
 ) -> std::io::Result<bool> {
-    let runtime = tokio::runtime::Handle::current();
+    let (runtime, permit) = (tokio::runtime::Handle::current(), db.permit());
+    let revoked = async || {
+        let Some(permit) = &permit else { return std::future::pending().await };
+        while !permit.is_revoked() {
+            tokio::time::sleep(SNAPSHOT_POLL).await;
+        }
+        sending.ended.store(true, Ordering::Release);
+    };
     let send = |blob, remaining_bytes| {
         let chunk =
             pb::SnapshotResponse { header: None, remaining_bytes, blob, version: version.clone() };
@@ -226,6 +235,7 @@ fn send_chunks(
                 tokio::select! {
                     sent = chunks.send(chunk) => sent.is_ok(),
                     () = sending.ending.notified() => false,
+                    () = revoked() => false,
                 }
             }),
         };

@@ -1,26 +1,44 @@
-//! What is known about the free disk space of this member and its peers.
+//! What is known about the disks of this member and its peers.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use quorate_core::disk_space::{Notice, Peer, Usage, Verdict};
-use quorate_core::types::{MemberId, Uptime};
+use quorate_core::disk_space::{Notice, Peer, Verdict};
+use quorate_core::space_account::Judgement;
+use quorate_core::types::{Index, MemberId, Uptime};
 use tokio::sync::watch;
 
 use super::Shared;
+
+/// A writer that waits for space repeats that well within this time.
+const WAITING_MS: u64 = 500;
+
+/// The writes that are applied, but not in the engine yet.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Overlay {
+    /// The last entry that is in the overlay or in the engine.
+    pub index: Index,
+    pub rows: u64,
+    pub bytes: u64,
+}
 
 #[derive(Default)]
 pub struct DiskState {
     /// The disk status that this member reports to its peers.
     notice: watch::Sender<Notice>,
     peers: Mutex<BTreeMap<MemberId, (Notice, Uptime)>>,
-    /// The disk monitor's last measurement, and its verdict.
-    measured: Mutex<(Option<Usage>, Verdict)>,
-    /// Whether the verdict in `measured` is `Full`. This is a separate atomic because every write
-    /// checks it.
+    /// The parts of the space manager's last judgement that writes check.
     is_full: AtomicBool,
-    overlay_bytes: AtomicU64,
+    limits_deletes: AtomicBool,
+    is_reserve_used_up: AtomicBool,
+    copy_room: Mutex<Option<u64>>,
+    overlay: Mutex<Overlay>,
+    /// The time by which the running engine commit should have finished.
+    commit_due: Mutex<Option<Uptime>>,
+    stalled_since: Mutex<Option<Uptime>>,
+    waits_until: AtomicU64,
+    is_closing: AtomicBool,
     /// The number of snapshots that are being copied from the engine.
     pub exports: AtomicUsize,
 }
@@ -30,29 +48,30 @@ impl DiskState {
         *self.notice.borrow()
     }
 
+    /// The receiver is woken by a change of the notice's state, and not of its figures.
     pub fn follow_notice(&self) -> watch::Receiver<Notice> {
         self.notice.subscribe()
     }
 
     pub fn change_notice(&self, change: impl FnOnce(&mut Notice)) {
         self.notice.send_if_modified(|notice| {
-            let before = *notice;
+            let before = notice.state();
             change(notice);
-            *notice != before
+            notice.state() != before
         });
     }
 
-    pub fn usage(&self) -> Option<Usage> {
-        self.measured.lock().0
-    }
-
-    pub fn verdict(&self) -> Verdict {
-        self.measured.lock().1
-    }
-
-    pub fn set_measured(&self, usage: Option<Usage>, verdict: Verdict) {
-        *self.measured.lock() = (usage, verdict);
-        self.is_full.store(verdict == Verdict::Full, Ordering::Relaxed);
+    pub fn publish(&self, judgement: &Judgement) {
+        let deletes = judgement.quorum_delete_room;
+        self.is_full.store(judgement.verdict == Verdict::Full, Ordering::Relaxed);
+        self.limits_deletes.store(deletes.is_some(), Ordering::Relaxed);
+        self.is_reserve_used_up.store(deletes.is_some_and(|it| !it.has_reserve), Ordering::Relaxed);
+        *self.copy_room.lock() = judgement.copy_room;
+        self.change_notice(|notice| {
+            notice.is_short = judgement.is_short;
+            notice.may_lift = judgement.may_lift;
+            notice.delete_room = judgement.delete_room;
+        });
     }
 
     /// Whether too few members have disk space to form a quorum. Writes are then refused, even
@@ -61,12 +80,62 @@ impl DiskState {
         self.is_full.load(Ordering::Relaxed)
     }
 
-    pub fn overlay_bytes(&self) -> u64 {
-        self.overlay_bytes.load(Ordering::Relaxed)
+    /// Whether a delete could be too large for the disks of a quorum.
+    pub fn limits_deletes(&self) -> bool {
+        self.limits_deletes.load(Ordering::Relaxed)
     }
 
-    pub fn set_overlay_bytes(&self, bytes: usize) {
-        self.overlay_bytes.store(bytes as u64, Ordering::Relaxed);
+    /// Whether no quorum has room even for small deletes.
+    pub fn is_reserve_used_up(&self) -> bool {
+        self.is_reserve_used_up.load(Ordering::Relaxed)
+    }
+
+    /// See [`Judgement::copy_room`].
+    pub fn copy_room(&self) -> Option<u64> {
+        *self.copy_room.lock()
+    }
+
+    pub fn overlay(&self) -> Overlay {
+        *self.overlay.lock()
+    }
+
+    pub fn set_overlay(&self, overlay: Overlay) {
+        *self.overlay.lock() = overlay;
+    }
+
+    pub fn commit_due(&self) -> Option<Uptime> {
+        *self.commit_due.lock()
+    }
+
+    pub fn set_commit_due(&self, due: Option<Uptime>) {
+        *self.commit_due.lock() = due;
+    }
+
+    /// The time since which the WAL or the engine has waited, if its disk is stalled or full.
+    pub fn stalled_since(&self) -> Option<Uptime> {
+        *self.stalled_since.lock()
+    }
+
+    pub fn set_stalled_since(&self, since: Option<Uptime>) {
+        *self.stalled_since.lock() = since;
+    }
+
+    /// Whether a write of the WAL or the engine waits for space.
+    pub fn is_waiting(&self, now: Uptime) -> bool {
+        now.0 < self.waits_until.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn note_waiting(&self, now: Uptime) {
+        self.waits_until.store(now.0 + WAITING_MS, Ordering::Relaxed);
+    }
+
+    /// Lets a write of the WAL fail instead of waiting for space, so that the member can stop.
+    pub fn close(&self) {
+        self.is_closing.store(true, Ordering::Relaxed);
+    }
+
+    pub fn is_closing(&self) -> bool {
+        self.is_closing.load(Ordering::Relaxed)
     }
 }
 
@@ -82,6 +151,19 @@ impl Shared {
         Peer {
             notice: self.disk.peers.lock().get(&peer).copied(),
             connected_since: self.reachable.since(peer).map(|at| self.uptime_at(at)),
+        }
+    }
+
+    /// Returns the notice for a peer, with the newest applied index.
+    pub fn own_notice(&self) -> Notice {
+        Notice { applied: self.published.load().applied.0, ..self.disk.notice() }
+    }
+
+    /// Whether member `id`, which may be this one, has a disk that is stalled or full.
+    pub fn is_stalled(&self, id: MemberId) -> bool {
+        match id == self.member_id {
+            true => self.disk.notice().is_stalled,
+            false => self.disk_of(id).current(self.now()).is_stalled,
         }
     }
 }

@@ -10,8 +10,9 @@
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Every read needs them for admission |
 //! | `limiter` | rule keeper, prefix counter, applier, transport, watch hub | Every call is checked against the limits |
 //! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
-//! | `lifted_live` | applier, monitor | Quota checks never wait |
-//! | `disk` | disk monitor, applier, peer connections, exports | The writers' threads may hang on the disk |
+//! | `lifted_live` | applier, space manager | Quota checks never wait |
+//! | `disk` | space manager, raft, applier, committer, WAL writer, peer connections, exports | Each write checks it, and the writers' threads may hang on the disk |
+//! | `space_manager` | the start | It is only an address, which writers on nearly every thread need |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
 //! | `reachable`, `progress_ledger`, `same_restore` | peer connections | Handshakes never wait for raft |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
@@ -22,6 +23,7 @@
 //! `v2_watchers.rs`), and to the backup shipper (`Tap`). Request IDs, metrics and trace timings are
 //! shared too.
 
+mod claims;
 mod clock;
 mod disk;
 mod history;
@@ -36,8 +38,8 @@ mod v2;
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use engine_api::Engine;
@@ -63,8 +65,10 @@ use crate::state::hub_backlog::Backlog;
 use crate::state::limiter::Limiter;
 use crate::state::liveness::Liveness;
 
+pub(crate) use claims::ClaimHandle;
+pub use claims::{ROOM_POLL, SpaceClaim, SpaceEvent};
 pub use clock::system_time;
-pub use disk::DiskState;
+pub use disk::{DiskState, Overlay};
 pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
@@ -84,6 +88,7 @@ pub struct Shared {
     pub published: ArcSwap<PublishedState>,
     pub raft: RaftView,
     pub disk: DiskState,
+    pub space_manager: OnceLock<actix::Recipient<SpaceEvent>>,
     /// The revisions that long reads still need.
     pub pins: Arc<RevisionPins>,
     /// The members that the peer network can reach.
@@ -161,6 +166,7 @@ impl Shared {
             published: ArcSwap::from_pointee(published),
             raft: RaftView::default(),
             disk: DiskState::default(),
+            space_manager: OnceLock::new(),
             pins: Arc::default(),
             reachable: Arc::default(),
             progress_ledger: Mutex::default(),
@@ -239,6 +245,11 @@ impl Shared {
             Some(since) if since.elapsed() >= STABLE_AFTER => Connectivity::Stable,
             Some(_) => Connectivity::Recent,
         }
+    }
+
+    /// Like [`Shared::contact`], for a decision that needs the disk of member `id`.
+    pub fn contact_with_disk(&self, id: MemberId) -> Connectivity {
+        if self.is_stalled(id) { Connectivity::Stalled } else { self.contact(id) }
     }
 
     /// Runs `read` on the newest published state, and retries if a concurrent compaction removed

@@ -3,10 +3,8 @@
 use std::sync::atomic::Ordering;
 
 use engine_api::Engine;
-use quorate_core::command::Command;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::Index;
-use quorate_proto::etcdserverpb as pb;
 
 use super::Shared;
 
@@ -58,14 +56,5 @@ impl Shared {
     /// Overrides the limit on live bytes. `None` restores the configured limit.
     pub fn set_lifted(&self, live: Option<u64>) {
         self.lifted_live.store(live.unwrap_or(0), Ordering::Relaxed);
-    }
-
-    /// The command that raises this member's NOSPACE alarm.
-    pub fn nospace_alarm(&self) -> Command {
-        Command::Alarm(pb::AlarmRequest {
-            action: pb::alarm_request::AlarmAction::Activate as i32,
-            member_id: self.member_id.0,
-            alarm: pb::AlarmType::Nospace as i32,
-        })
     }
 }

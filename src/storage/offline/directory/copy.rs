@@ -10,8 +10,8 @@ use std::sync::mpsc;
 use std::thread;
 
 use engine_shared::files::LOST_FOUND;
+use engine_shared::free_space::FileSystem;
 use engine_shared::write_back;
-use nix::sys::statvfs::statvfs;
 
 use crate::FileError;
 use crate::disk::data_from;
@@ -241,8 +241,7 @@ pub fn sync_below(dir: &Path) -> Result<(), FileError> {
 
 /// Fails if `dir` has less than `needed` bytes free. `what` names the operation in the error.
 pub fn check_free_space(dir: &Path, needed: u64, what: &str) -> Result<(), OfflineError> {
-    let found = statvfs(dir).map_err(|errno| FileError::at("examine", dir)(errno.into()))?;
-    let free = found.blocks_available() as u64 * found.fragment_size() as u64;
+    let free = FileSystem::of(dir).map_err(FileError::at("examine", dir))?.free_bytes;
     if free < needed {
         return Err(OfflineError::Refused(format!(
             "the {what} needs about {} MiB in {}, which has {} MiB free",

@@ -9,7 +9,6 @@ use quorate_config::{Config, Gate, Url};
 use quorate_core::raft::Node;
 use quorate_core::repair::progress::Position;
 use quorate_core::types::Index;
-use quorate_server::actors::monitor::Monitor;
 use quorate_server::actors::peer_messages::MAILBOX;
 use quorate_server::assembly::{
     self, Checks, Dependencies, MemberStorage, PeerHandles, RecoveredMember, StartedMember,
@@ -75,7 +74,7 @@ impl Start {
         let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
         let snapshots = storage.snapshots.clone();
         let disk = storage.disk.clone();
-        let StartedMember { access, actors, monitor, .. } =
+        let StartedMember { access, actors, .. } =
             assembly::start(config, storage, found, node, parts, &mut loops);
         let checks = Checks {
             member: access.member.clone(),
@@ -125,13 +124,7 @@ impl Start {
         let founding = assembly::check_founder(config, disk.clone(), founder, net.clone(), &checks);
         tasks.spawn_local(founding);
         let reporter = self.reports_progress.then(|| ledger_keeper.clone());
-        tasks.spawn_local(serve(
-            config.clone(),
-            checks.clone(),
-            monitor,
-            reporter,
-            is_ready.clone(),
-        ));
+        tasks.spawn_local(serve(config.clone(), checks.clone(), reporter, is_ready.clone()));
         let main = loops.start("main");
         {
             // The rule keeper runs on the calling thread. There is no limits file, because a member
@@ -271,7 +264,6 @@ async fn note_dials(network: Arc<Network>, at: usize, url: Url, net: Arc<PeerCon
 async fn serve(
     mut config: Config,
     checks: Checks,
-    monitor: Mailbox<Monitor>,
     ledger_keeper: Option<Arc<LedgerKeeper>>,
     is_ready: Rc<Cell<bool>>,
 ) {
@@ -283,7 +275,7 @@ async fn serve(
     if let Some(ledger_keeper) = ledger_keeper {
         ledger_keeper.start(checks.dialer.clone()).await;
     }
-    assembly::start_checks(&config, &checks, monitor);
+    assembly::start_checks(&config, &checks);
     is_ready.set(true);
 }
 

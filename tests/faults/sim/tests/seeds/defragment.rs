@@ -4,6 +4,9 @@
 use std::time::Duration;
 
 use quorate_config::PhysicalQuota;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
+use quorate_server::api::grpc::maintenance::Maintenance;
 use quorate_sim::machine::Machine;
 use quorate_sim::operator::{Layout, Operator};
 use tokio::time::sleep;
@@ -25,6 +28,13 @@ fn members_defragment_one_at_a_time() {
     let prepare =
         |machine: &mut Machine| machine.config.storage.quota_physical = PhysicalQuota::Bytes(QUOTA);
     operate(Layout::Founded(3), prepare, async |operator| {
+        // Under the alarm, members do not first wait for writes to use the free pages.
+        let alarm = pb::AlarmType::Nospace as i32;
+        let action = pb::alarm_request::AlarmAction::Activate as i32;
+        let request = tonic::Request::new(pb::AlarmRequest { action, member_id: 1, alarm });
+        let raise = async move |access| Maintenance::new(access, "".into()).alarm(request).await;
+        operator.world.call(0, raise).await.expect("an alarm");
+        sleep(Duration::from_secs(1)).await;
         for at in operator.all() {
             // A defragmentation first waits for the applier's checkpoint.
             operator.world.stop(at, Some("applier"), Duration::from_hours(1));

@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use quorate_server::api::grpc::maintenance::Maintenance;
 use quorate_server::state::shared::Shared;
-use quorate_sim::disks::{LOW, ROOMY, SHORT, is_ahead, set_free};
+use quorate_sim::disks::{FULL, LOW, ROOMY, SHORT, is_ahead, set_free};
 use quorate_sim::machine::{Machine, WAL_DIR};
 use quorate_sim::operator::{Layout, Operator};
 use quorate_storage::disk::{Disk as _, read_file};
@@ -19,6 +19,7 @@ use super::failover::{TICK, lead, put, read};
 use super::{A_WHILE, operate, operate_three};
 
 const MINUTE: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(super) fn waits_for_its_disk(machine: &mut Machine) {
     machine.config.extra_mut().apply_ahead_bytes = 0;
@@ -30,6 +31,13 @@ fn shared(operator: &Operator, at: usize) -> Arc<Shared> {
 
 fn applied(operator: &Operator, at: usize) -> u64 {
     shared(operator, at).published.load().applied.0
+}
+
+async fn errors(operator: &Operator, at: usize) -> Vec<String> {
+    let status = operator.world.call(at, async |access| {
+        Maintenance::new(access, "".into()).status(tonic::Request::new(pb::StatusRequest {})).await
+    });
+    status.await.expect("a status").into_inner().errors
 }
 
 /// Lets member 0 lead, and the WAL of member 2 hang.
@@ -108,19 +116,17 @@ fn a_term_that_is_not_synced_ends_the_service() {
 #[test]
 fn a_member_that_hears_no_leader_ends_the_service_and_tells_where_its_wal_ends() {
     operate_three(async |operator| {
-        hang(operator, 2 * A_WHILE).await;
+        hang(operator, MINUTE / 3).await;
         let synced = shared(operator, 2).synced().index;
         operator.put(2, 2).await;
         operator.world.isolate(2);
         sleep(20 * TICK).await;
         assert!(!shared(operator, 2).is_serving(), "it serves without a leader");
-        let status = operator.world.call(2, async |access| {
-            Maintenance::new(access, "".into())
-                .status(tonic::Request::new(pb::StatusRequest {}))
-                .await
-        });
-        let errors = status.await.expect("a status").into_inner().errors;
-        assert_eq!(errors, [format!("the disk is stalled: the WAL ends at raft index {synced}")]);
+        sleep(REQUEST_TIMEOUT).await;
+        assert_eq!(
+            errors(operator, 2).await,
+            [format!("the disk is stalled: the WAL ends at raft index {synced}")]
+        );
         operator.finish().await;
     });
 }
@@ -243,6 +249,76 @@ fn a_member_that_has_stopped_short_of_space_still_counts_as_short() {
         assert!(is_alarmed(operator), "the last quorum is left to fill its disks");
         operator.finish().await;
     });
+}
+
+#[test]
+fn the_leader_lifts_the_disk_alarm_of_a_member_that_is_down() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        [1, 2].into_iter().for_each(|at| set_free(&operator.world, at, SHORT));
+        sleep(A_WHILE).await;
+        assert_eq!(shared(operator, 0).published.load().alarms.list(None).len(), 2);
+        operator.stop([2]);
+        sleep(A_WHILE).await;
+        assert!(is_alarmed(operator));
+        set_free(&operator.world, 1, ROOMY);
+        sleep(A_WHILE).await;
+        assert!(!is_alarmed(operator), "the alarm of the stopped member stays");
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_member_without_room_for_an_entry_waits_and_says_so() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        set_free(&operator.world, 2, FULL);
+        operator.put(0, 5).await;
+        sleep(REQUEST_TIMEOUT + 10 * TICK).await;
+        assert_eq!(
+            errors(operator, 2).await,
+            ["the disk is full: the storage engine cannot write"]
+        );
+        assert!(shared(operator, 2).measured().0 < applied(operator, 0));
+        set_free(&operator.world, 2, ROOMY);
+        sleep(A_WHILE).await;
+        assert_eq!(shared(operator, 2).measured().0, applied(operator, 0));
+        assert_eq!(errors(operator, 2).await, [""; 0]);
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_stall_forbids_a_removal_at_once_but_is_an_error_only_after_the_request_timeout() {
+    let strict = |machine: &mut Machine| machine.config.cluster.strict_reconfig_check = true;
+    operate(Layout::Founded(3), strict, async |operator| {
+        sleep(2 * A_WHILE).await;
+        hang(operator, MINUTE / 3).await;
+        operator.put(0, 1).await;
+        sleep(20 * TICK).await;
+        let sound = shared(operator, 1).member_id;
+        let removal =
+            operator.world.call(0, async move |it| Ok(it.member.remove_member(sound).await?));
+        assert!(removal.await.is_err(), "the removal has left one working disk");
+        assert_eq!(errors(operator, 2).await, [""; 0]);
+        sleep(REQUEST_TIMEOUT - 18 * TICK).await;
+        assert_eq!(errors(operator, 2).await.len(), 1);
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn a_leader_that_cannot_apply_hands_over_unless_nobody_can() {
+    for (stuck, leads) in [(1, false), (3, true)] {
+        operate_three(async move |operator| {
+            lead(operator, 0).await;
+            (0..stuck).for_each(|at| operator.world.stop(at, Some("applier"), MINUTE / 6));
+            drop(put(operator, 1));
+            sleep(45 * TICK).await;
+            assert_eq!(shared(operator, 0).is_leading(), leads, "{stuck} appliers hang");
+            operator.finish().await;
+        });
+    }
 }
 
 #[test]

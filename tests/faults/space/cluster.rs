@@ -1,4 +1,4 @@
-//! Tests full disks. If one member's disk fills, that member stops and the others continue. If all
+//! Tests full disks. If one member's disk fills, that member waits and the others continue. If all
 //! disks fill, writes stop instead.
 
 use std::process::Command;
@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
+use crate::features::migration::doctor::wait_for_problem;
 use crate::features::migration::{ctl, must};
 use crate::kit::manual::command;
 use crate::kit::record::{Load, Recorder};
@@ -16,26 +17,29 @@ use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
 
 #[test]
-fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
+fn a_member_on_a_full_disk_waits_also_after_a_restart_and_the_others_go_on() {
     needs::require!(Slow);
     rig::run(async {
-        let mut cluster = Cluster::prepare(Program::from_env(), 3, Options::default());
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());
         let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 40) else { return };
         for node in 0..3 {
             cluster.run(node);
         }
         cluster.wait_ready().await;
-        let recorder = Recorder::start(&cluster, &[0, 1, 2], Load::default());
+        let recorder = Recorder::start(&cluster, &[1, 2], Load::default());
         recorder.progress(60).await;
         let deadline = Instant::now() + TIMEOUT;
-        while !cluster.has_ended(0) {
+        while metric(&cluster, 0, "quorate_disk_waiting").await == 0.0 {
             assert!(Instant::now() < deadline, "40 MB do not get full");
             // Writes through a member that has space.
             fill(&cluster.client(1), 40, 100_000).await;
         }
-        let log = cluster.members[0].log_text().to_lowercase();
-        assert!(log.contains("short of disk space"), "it has not warned");
-        assert!(log.contains("no space left on device"), "it does not say why it ended");
+        // The first wait may end when the WAL is released, and this much cannot fit.
+        fill(&cluster.client(1), 400, 100_000).await;
+        assert!(cluster.members[0].log_text().contains("short of disk space"), "it has not warned");
+        wait_for_problem(&cluster.client_ports(), "", "The disk of m0 is full, and it waits");
+        cluster.kill(0);
+        cluster.run_until(0, "waits for space").await;
         recorder.progress(60).await;
         let (data, copy) = (cluster.members[0].data.clone(), "member/wal/0.wal.broken");
         std::fs::write(data.join(copy), "").unwrap();
@@ -47,7 +51,6 @@ fn a_full_disk_takes_one_member_out_and_nothing_with_it() {
         }
         assert!(!data.join(copy).exists());
         tmpfs.resize(800);
-        cluster.run(0);
         cluster.wait_serving(0).await;
         recorder.progress(60).await;
         recorder.verify(&cluster, &[0, 1, 2]).await;
@@ -65,8 +68,8 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         let Some(disks) = (0..3).map(mount).collect::<Option<Vec<_>>>() else { return };
         cluster.heal();
         cluster.wait_ready().await;
-        // A member may stop if its disk fills long before the others, as it does when a busy
-        // machine delays only its snapshots. So each round of puts waits until all WALs are
+        // A member may have to wait if its disk fills long before the others, as it does when a
+        // busy machine delays only its snapshots. So each round of puts waits until all WALs are
         // released.
         let overwrite_until_refused = async || loop {
             let put = async |n: usize| cluster.client(n % 3).put("k", vec![b'v'; 1_000_000]).await;

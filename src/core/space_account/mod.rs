@@ -1,0 +1,390 @@
+//! The sum of all that takes a member's disk space, and the decisions that follow from it: who may
+//! write, what gives way, and when NOSPACE is raised and lifted.
+//!
+//! A measurement shows only what has been written. So a writer of much data makes a *claim* first,
+//! which counts as taken until the writer ends it.
+//!
+//! A *copy* is a file that can be made again: the saved index, a defragmented engine or a snapshot.
+//! It never makes the member short, because its claim is revoked before the disk is full.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use quorate_proto::etcdserverpb::AlarmType::Nospace;
+
+use crate::alarm::Alarms;
+use crate::cluster::membership::Membership;
+use crate::disk_space::{DeleteRoom, Peer, Reserve, Usage, Verdict};
+use crate::quota::{Quota, Recovery, Sizes};
+use crate::types::{Index, MemberId, Uptime};
+
+/// Tombstones of up to this many bytes need no claim, and may use the reserve.
+pub const SMALL_DELETE_BYTES: u64 = 16 << 10;
+/// Tombstones take less than this multiple of the rows that they delete.
+const TOMBSTONES_PER_LIVE_BYTE: u64 = 4;
+/// The engines keep half of this free during a defragmentation, or half of all free space.
+const DEFRAGMENT_KEEPS: u64 = 64 << 20;
+/// The space of a copy is expected back this long after its end, since large files are freed
+/// gradually.
+const FREEING_MS: u64 = 2000;
+/// This many of the latest large writes are remembered, until measurements include them.
+const SPENT_MAX: usize = 64;
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Writer {
+    Tombstones,
+    SavedIndex,
+    Defragmentation,
+    Snapshot,
+}
+
+#[derive(Clone, Copy, Debug)]
+pub struct Settings {
+    pub reserve: Reserve,
+    pub quota: Quota,
+    /// Whether alarms are lifted automatically.
+    pub auto_disarm: bool,
+    /// False for an engine in memory, whose tombstones take no disk space.
+    pub has_engine_files: bool,
+}
+
+/// The state of the member and its cluster at the time of a decision.
+#[derive(Clone, Copy)]
+pub struct Facts<'a> {
+    pub now: Uptime,
+    pub members: &'a Membership,
+    pub alarms: &'a Alarms,
+    pub sizes: Sizes,
+    /// Whether a write of the WAL or the engine waits for space.
+    pub is_waiting: bool,
+    pub peer: &'a dyn Fn(MemberId) -> Peer,
+}
+
+/// What [`SpaceAccount::alarm_to_lift`] needs besides the [`Facts`].
+#[derive(Clone, Copy)]
+pub struct Progress {
+    pub committed: Index,
+    /// The last entry that the sizes include.
+    pub measured: Index,
+    /// Whether the last applied entry was in the WAL at the start.
+    pub is_replaying: bool,
+    pub is_leading: bool,
+}
+
+/// The files that have to be removed.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Drops {
+    pub index_file: bool,
+    pub reserve_file: bool,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Grant {
+    pub claim: u64,
+    /// The writer may begin once these files are gone.
+    pub drops: Drops,
+}
+
+#[derive(Clone, PartialEq, Eq, Default, Debug)]
+pub struct Judgement {
+    pub is_short: bool,
+    pub verdict: Verdict,
+    /// Whether this member has to propose its alarm.
+    pub raises: bool,
+    /// See [`Notice::may_lift`](crate::disk_space::Notice::may_lift).
+    pub may_lift: bool,
+    /// This member's room for tombstones, and that of a quorum. `None` if every delete fits.
+    pub delete_room: Option<DeleteRoom>,
+    pub quorum_delete_room: Option<DeleteRoom>,
+    /// The largest copy that a defragmentation may make, if the disk is measured.
+    pub copy_room: Option<u64>,
+    pub drops: Drops,
+    /// The claims whose writers have to stop.
+    pub revoked: Vec<u64>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Claim {
+    writer: Writer,
+    bytes: u64,
+    free_before: u64,
+    /// The claim is revoked below this much free space.
+    free_min: u64,
+    ended: Option<Uptime>,
+}
+
+pub struct SpaceAccount {
+    settings: Settings,
+    usage: Option<Usage>,
+    claims: BTreeMap<u64, Claim>,
+    last_claim: u64,
+    /// The disk space of recent large writes, with the index of each, oldest first.
+    spent: VecDeque<(Index, u64)>,
+    is_short: bool,
+    verdict: Verdict,
+    /// Whether this member has asked for its alarm since it last looked for an alarm to lift.
+    has_raised: bool,
+    /// `None` until the member serves.
+    lifting: Option<Lifting>,
+}
+
+struct Lifting {
+    recovery: Recovery,
+    alarms_at_start: Alarms,
+    /// The commit index at the last look.
+    committed: Option<Index>,
+}
+
+impl SpaceAccount {
+    pub fn new(settings: Settings) -> Self {
+        SpaceAccount {
+            settings,
+            usage: None,
+            claims: BTreeMap::new(),
+            last_claim: 0,
+            spent: VecDeque::new(),
+            is_short: false,
+            verdict: Verdict::Room,
+            has_raised: false,
+            lifting: None,
+        }
+    }
+
+    /// Records a measurement, or `None` if the disk cannot be measured.
+    pub fn measured(&mut self, usage: Option<Usage>) {
+        self.usage = usage.filter(|_| self.settings.reserve.0 > 0);
+    }
+
+    /// Records that the entries up to `index` have added writes that take `bytes` on every member.
+    pub fn spent(&mut self, index: Index, bytes: u64) {
+        if self.spent.len() == SPENT_MAX {
+            self.spent.pop_front();
+        }
+        self.spent.push_back((index, bytes));
+    }
+
+    /// Records that this member is about to propose its alarm. It lifts only alarms that were
+    /// announced this way, and not those of an operator. Returns false if that is known already.
+    pub fn raising(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_raised, true)
+    }
+
+    /// Begins to lift alarms. A start forgets who has raised an alarm, so one that is active now
+    /// counts as the member's own.
+    pub fn serving(&mut self, facts: Facts<'_>) {
+        self.lifting = Some(Lifting {
+            recovery: Recovery::new(facts.alarms.has(facts.members.local, Nospace)),
+            alarms_at_start: facts.alarms.clone(),
+            committed: None,
+        });
+    }
+
+    /// Claims `bytes` for `writer`.
+    ///
+    /// # Errors
+    /// The bytes that there is room for, if they are fewer.
+    pub fn claim(&mut self, writer: Writer, bytes: u64, facts: Facts<'_>) -> Result<Grant, u64> {
+        let (reserve, mut drops) = (self.settings.reserve, Drops::default());
+        let (room, free_min) = match (writer, self.usage) {
+            (Writer::Tombstones, _) => (self.quorum_delete_room(facts).map(|it| it.bytes), 0),
+            (Writer::Defragmentation, _) if !self.settings.has_engine_files => (None, 0),
+            (_, None) => (None, 0),
+            (Writer::SavedIndex, Some(usage)) => {
+                let kept = reserve.low().saturating_add(reserve.0);
+                (Some(self.unclaimed(usage).saturating_sub(kept)), reserve.low())
+            }
+            (Writer::Snapshot, Some(usage)) => {
+                let kept = reserve.on(usage.data);
+                (Some(self.unclaimed(usage).saturating_sub(kept + usage.leased)), kept / 2)
+            }
+            (Writer::Defragmentation, Some(mut usage)) => {
+                if bytes > self.copy_room(usage) {
+                    drops = self.drops_for_copy(usage);
+                    usage = without(usage, drops);
+                }
+                let room = self.copy_room(usage);
+                (Some(room), (self.unclaimed(usage) - room) / 2)
+            }
+        };
+        if let Some(room) = room.filter(|room| bytes > *room) {
+            return Err(room);
+        }
+        // A dropped file is free only in later measurements.
+        let free_before = self.usage.map_or(0, |usage| usage.data.free);
+        let free_min = free_min.min(free_before);
+        self.last_claim += 1;
+        let claim = Claim { writer, bytes, free_before, free_min, ended: None };
+        self.claims.insert(self.last_claim, claim);
+        Ok(Grant { claim: self.last_claim, drops })
+    }
+
+    /// Ends a claim. Tombstones must have been reported as [`spent`](Self::spent) before.
+    pub fn end(&mut self, claim: u64, now: Uptime) {
+        match self.claims.get_mut(&claim) {
+            Some(copy) if copy.writer != Writer::Tombstones => copy.ended = Some(now),
+            _ => drop(self.claims.remove(&claim)),
+        }
+    }
+
+    fn open_claims(&self) -> impl Iterator<Item = &Claim> {
+        self.claims.values().filter(|claim| claim.ended.is_none())
+    }
+
+    /// Estimates the bytes that copies have written, from the loss of free space since they began.
+    fn copied(&self, usage: Usage) -> u64 {
+        let copies = self.claims.values().filter(|claim| claim.writer != Writer::Tombstones);
+        let (bytes, free) =
+            copies.fold((0, 0), |(bytes, free), it| (bytes + it.bytes, it.free_before.max(free)));
+        bytes.min(free.saturating_sub(usage.data.free))
+    }
+
+    /// The free space that neither a claim nor the overlay is going to take.
+    fn unclaimed(&self, usage: Usage) -> u64 {
+        if usage.data.lacks_inodes() {
+            return 0;
+        }
+        let claimed: u64 = self.open_claims().map(|claim| claim.bytes).sum();
+        let unwritten = usage.unwritten().saturating_sub(usage.pages.for_small_rows());
+        usage.data.free.saturating_sub(claimed.saturating_sub(self.copied(usage)) + unwritten)
+    }
+
+    fn copy_room(&self, usage: Usage) -> u64 {
+        let free = self.unclaimed(usage);
+        free - free.min(self.settings.reserve.on(usage.data).max(DEFRAGMENT_KEEPS)) / 2
+    }
+
+    /// The reserve file gives way to a defragmentation only if that is a way out of a shortage.
+    fn drops_for_copy(&self, usage: Usage) -> Drops {
+        Drops {
+            index_file: usage.index_file > 0,
+            reserve_file: usage.reserve_file > 0 && self.is_short,
+        }
+    }
+
+    fn own_delete_room(&self, sizes: Sizes) -> Option<DeleteRoom> {
+        let usage = self.usage.filter(|_| self.settings.has_engine_files)?;
+        let room = self.settings.reserve.delete_room(usage.with_freed(self.copied(usage)));
+        let live = sizes.live.saturating_add(usage.overlay_bytes);
+        let is_limited = room.bytes < live.saturating_mul(TOMBSTONES_PER_LIVE_BYTE);
+        (is_limited || !room.has_reserve).then_some(room)
+    }
+
+    /// Returns the room that a quorum of the voters has now, or `None` if it has no limit.
+    fn quorum_delete_room(&self, facts: Facts<'_>) -> Option<DeleteRoom> {
+        let deletes = self.open_claims().filter(|claim| claim.writer == Writer::Tombstones);
+        let claimed: u64 = deletes.map(|claim| claim.bytes).sum();
+        let left = |room: DeleteRoom| {
+            let later = self.spent.iter().filter(|(index, _)| index.0 > room.index);
+            let taken = claimed + later.map(|(_, bytes)| bytes).sum::<u64>();
+            DeleteRoom { bytes: room.bytes.saturating_sub(taken), ..room }
+        };
+        let reported = |id| match id == facts.members.local {
+            true => self.own_delete_room(facts.sizes),
+            false => (facts.peer)(id).last_word(facts.now)?.delete_room,
+        };
+        let voters = facts.members.voters();
+        let spare_voters = voters.len().checked_sub(voters.len() / 2 + 1)?;
+        let mut rooms = Vec::from_iter(voters.into_iter().filter_map(reported).map(left));
+        rooms.sort_by_key(|room| (room.has_reserve, room.bytes));
+        rooms.get(spare_voters).copied()
+    }
+
+    /// Judges the last measurement.
+    pub fn judge(&mut self, facts: Facts<'_>) -> Judgement {
+        let Settings { reserve, auto_disarm, .. } = self.settings;
+        self.claims.retain(|_, it| it.ended.is_none_or(|at| facts.now.since_ms(at) < FREEING_MS));
+        let mut drops = Drops::default();
+        let mut is_short = facts.is_waiting;
+        if let Some(usage) = self.usage {
+            let usage = usage.with_freed(self.copied(usage));
+            let lacks = |usage| reserve.is_short(usage, self.is_short);
+            // If only the WAL lacks room, the reserve file would keep writes out for nothing.
+            let has_pages = usage.pages.for_small_rows() >= reserve.on(usage.data);
+            drops.reserve_file =
+                lacks(usage) && has_pages && !lacks(usage.with_freed(usage.reserve_file));
+            drops.index_file = usage.index_file > 0 && reserve.is_low(usage.data, false);
+            // A reserve file that has made room for a copy does not end a shortage.
+            let is_copying = self.open_claims().any(|it| it.writer == Writer::Defragmentation);
+            is_short |= (self.is_short && is_copying) || lacks(without(usage, drops));
+        }
+        self.is_short = is_short;
+
+        let local = facts.members.local;
+        let has_room = |id| match id == local {
+            true => Some(!is_short),
+            false => (facts.peer)(id).has_room(facts.now),
+        };
+        let voters = Vec::from_iter(facts.members.voters().into_iter().map(has_room));
+        self.verdict = Verdict::of(is_short, &voters);
+        let is_foreign = self.lifting.as_ref().is_some_and(|it| it.recovery.is_foreign());
+        let free = self.usage.map_or(u64::MAX, |usage| usage.data.free);
+        let is_revoked = |claim: &Claim| {
+            let is_copy = claim.writer != Writer::Tombstones && claim.ended.is_none();
+            is_copy && (facts.is_waiting || free < claim.free_min)
+        };
+        Judgement {
+            is_short,
+            verdict: self.verdict,
+            raises: self.verdict == Verdict::Full && is_short && !facts.alarms.has(local, Nospace),
+            may_lift: is_short && auto_disarm && !is_foreign,
+            delete_room: self.own_delete_room(facts.sizes),
+            quorum_delete_room: self.quorum_delete_room(facts),
+            copy_room: (self.usage.filter(|_| self.settings.has_engine_files))
+                .map(|it| self.copy_room(without(it, self.drops_for_copy(it)))),
+            drops,
+            revoked: self.claims.iter().filter(|it| is_revoked(it.1)).map(|it| *it.0).collect(),
+        }
+    }
+
+    /// Returns the member whose NOSPACE alarm this member should lift. Call this about once a
+    /// second, after [`judge`](Self::judge).
+    ///
+    /// A member lifts its own alarm. The leader also lifts those of former members, and the disk
+    /// alarms of members that are down or stalled.
+    pub fn alarm_to_lift(&mut self, facts: Facts<'_>, progress: Progress) -> Option<MemberId> {
+        let Facts { now, members, alarms, .. } = facts;
+        let lifting = self.lifting.as_mut()?;
+        let in_force = alarms.has(members.local, Nospace);
+        let raised = std::mem::take(&mut self.has_raised) || (in_force && progress.is_replaying);
+        // Trust the engine's sizes only if they cover every entry that was committed at the last
+        // look. Recent or replayed writes may not be in the engine yet.
+        let before = lifting.committed.replace(progress.committed);
+        let is_counted = before.is_some_and(|before| progress.measured >= before);
+        // Even another member's alarm needs room in this member's quota, since lifting any alarm
+        // lets members that are at their quota exceed it.
+        let is_back =
+            is_counted && self.verdict == Verdict::Room && self.settings.quota.is_back(facts.sizes);
+        let is_due = lifting.recovery.step(raised, in_force, is_back);
+        if !self.settings.auto_disarm || !is_back {
+            return None;
+        }
+        if is_due || !progress.is_leading {
+            return is_due.then_some(members.local);
+        }
+        let has_room = |id: &MemberId| match *id == members.local {
+            true => !self.is_short,
+            false => (facts.peer)(*id).has_room(now) == Some(true),
+        };
+        let voters = members.voters();
+        let has_quorum = voters.iter().filter(|id| has_room(id)).count() > voters.len() / 2;
+        let is_abandoned = |id: &MemberId| {
+            let peer = (facts.peer)(*id);
+            let is_absent = peer.connected_since.is_none() || peer.current(now).is_stalled;
+            let is_for_disk = peer.notice.is_some_and(|(notice, _)| notice.may_lift);
+            *id != members.local && alarms.has(*id, Nospace) && is_absent && is_for_disk
+        };
+        let listed = members.members().map(|member| MemberId(member.id));
+        let orphaned = alarms.orphaned(Nospace, members, &lifting.alarms_at_start);
+        orphaned.into_iter().chain(listed.filter(|id| has_quorum && is_abandoned(id))).next()
+    }
+}
+
+/// Returns the measurement that is expected without the dropped files.
+fn without(mut usage: Usage, drops: Drops) -> Usage {
+    let take = |bytes: &mut u64, is_dropped| if is_dropped { std::mem::take(bytes) } else { 0 };
+    let freed = take(&mut usage.index_file, drops.index_file)
+        + take(&mut usage.reserve_file, drops.reserve_file);
+    usage.with_freed(freed)
+}
+
+#[cfg(test)]
+mod tests;

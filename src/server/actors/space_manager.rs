@@ -1,0 +1,297 @@
+//! The space manager: the only actor that raises and lifts NOSPACE, and the one that writers ask
+//! for disk space. `core/space_account/` makes its decisions.
+//!
+//! - in: `SpaceEvent`, from the disk monitor and from all writers (`state/shared/claims.rs`)
+//! - out: `Requests` to raft; `DropFiles` to the disk monitor
+//!
+//! It calls neither a disk nor the engine, so it works while they hang.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use actix::prelude::*;
+use quorate_core::command::Command;
+use quorate_core::disk_space::Usage;
+use quorate_core::quota::{Limit, Sizes};
+use quorate_core::space_account::{Drops, Facts, Progress, Settings, SpaceAccount, Writer};
+use quorate_core::types::{Index, MemberId};
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
+use quorate_storage::volumes::Volume;
+use quorate_telemetry::metrics::{Metrics, RequestKind};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use crate::actors::answer;
+use crate::actors::disk_monitor::DropFiles;
+use crate::actors::raft::{RaftActor, Requests};
+use crate::state::shared::{ClaimHandle, Shared, SpaceClaim, SpaceEvent};
+
+/// How often the manager looks for an alarm to lift.
+const LIFT_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct Options {
+    pub settings: Settings,
+    /// The last raft log index at startup. Alarms raised at or before this index predate the
+    /// restart.
+    pub log_end: Index,
+    pub request_timeout: Duration,
+}
+
+/// Owns the account of the disk space.
+pub struct SpaceManager {
+    shared: Arc<Shared>,
+    raft: Addr<RaftActor>,
+    disks: Recipient<DropFiles>,
+    options: Options,
+    metrics: &'static Metrics,
+    account: SpaceAccount,
+    claims: BTreeMap<u64, ClaimHandle>,
+    usage: Option<Usage>,
+    /// The callers that wait for the alarm. `None` unless it is being proposed.
+    raising: Option<Vec<oneshot::Sender<()>>>,
+    is_lifting: bool,
+    is_dropping: bool,
+    was_waiting: bool,
+}
+
+impl SpaceManager {
+    pub fn new(
+        shared: Arc<Shared>,
+        raft: Addr<RaftActor>,
+        disks: Recipient<DropFiles>,
+        options: Options,
+    ) -> Self {
+        SpaceManager {
+            account: SpaceAccount::new(options.settings),
+            shared,
+            raft,
+            disks,
+            options,
+            metrics: Metrics::global(),
+            claims: BTreeMap::new(),
+            usage: None,
+            raising: None,
+            is_lifting: false,
+            is_dropping: false,
+            was_waiting: false,
+        }
+    }
+
+    /// Ends the claims that their writers have dropped, and calls `decide` with the current facts.
+    fn decide<T>(&mut self, decide: impl FnOnce(&mut SpaceAccount, Facts<'_>) -> T) -> T {
+        let (shared, now) = (&self.shared, self.shared.now());
+        for (claim, _) in self.claims.extract_if(.., |_, handle| handle.has_ended()) {
+            self.account.end(claim, now);
+        }
+        // Only these parts are kept, because the last holder of a state closes its engine.
+        let (members, alarms) = {
+            let state = shared.published.load();
+            (state.members.clone(), state.alarms.clone())
+        };
+        let facts = Facts {
+            now,
+            members: &members,
+            alarms: &alarms,
+            sizes: shared.sizes(),
+            is_waiting: shared.disk.is_waiting(now),
+            peer: &|id| shared.disk_of(id),
+        };
+        decide(&mut self.account, facts)
+    }
+
+    fn judge(&mut self, ctx: &mut Context<Self>) {
+        if self.shared.exit.failed() {
+            return;
+        }
+        let judgement = self.decide(|account, facts| account.judge(facts));
+        self.report(judgement.is_short);
+        self.metrics.disk_copy_room_bytes.set(judgement.copy_room.map_or(-1.0, |it| it as f64));
+        self.shared.disk.publish(&judgement);
+        for handle in judgement.revoked.iter().filter_map(|claim| self.claims.get(claim)) {
+            handle.revoke();
+        }
+        if judgement.drops != Drops::default() {
+            self.drop_files(Volume::Data, judgement.drops, ctx);
+        }
+        if judgement.raises {
+            self.raise(Limit::Disk, None, ctx);
+        }
+    }
+
+    /// Sets the gauges, and logs a change.
+    fn report(&mut self, is_short: bool) {
+        let reserve = self.options.settings.reserve;
+        let room = |usage| if is_short { 0.0 } else { reserve.room(usage) as f64 };
+        self.metrics.disk_room_bytes.set(self.usage.map_or(-1.0, room));
+        self.metrics.disk_short.set(f64::from(u8::from(is_short)));
+        let Usage { data, wal, .. } = self.usage.unwrap_or_default();
+        let (data_free, wal_free) = (data.free, wal.unwrap_or(data).free);
+        match (self.shared.disk.notice().is_short, is_short) {
+            (false, true) => tracing::warn!(
+                "data-free-bytes" = data_free,
+                "wal-free-bytes" = wal_free,
+                "free-inodes" = wal.and_then(|it| it.inodes).into_iter().chain(data.inodes).min(),
+                "disk-reserve-bytes" = reserve.0,
+                advice = Limit::Disk.advice(),
+                "this member is short of disk space; writes are refused once too few members have \
+                 room"
+            ),
+            (true, false) => tracing::info!("this member has disk space again"),
+            _ => {}
+        }
+        let is_waiting = self.shared.disk.is_waiting(self.shared.now());
+        self.metrics.disk_waiting.set(f64::from(u8::from(is_waiting)));
+        match (std::mem::replace(&mut self.was_waiting, is_waiting), is_waiting) {
+            (false, true) => tracing::error!(
+                "data-free-bytes" = data_free,
+                "wal-free-bytes" = wal_free,
+                advice =
+                    "remove other files from the disk, or enlarge it: see docs/operations/space.md",
+                "the disk is full, and this member waits for space"
+            ),
+            (true, false) => tracing::info!("this member no longer waits for disk space"),
+            _ => {}
+        }
+    }
+
+    /// Has the disk monitor remove files, unless it is still at that.
+    fn drop_files(&mut self, volume: Volume, drops: Drops, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.is_dropping, true) {
+            let dropped = self.disks.send(DropFiles(volume, drops)).into_actor(self);
+            ctx.spawn(dropped.map(|_, this, _| this.is_dropping = false));
+        }
+    }
+
+    fn claim(
+        &mut self,
+        writer: Writer,
+        bytes: u64,
+        reply: oneshot::Sender<Result<SpaceClaim, u64>>,
+        ctx: &mut Context<Self>,
+    ) {
+        let grant = match self.decide(|account, facts| account.claim(writer, bytes, facts)) {
+            Ok(grant) => grant,
+            Err(room) => return answer(reply, Err(room)),
+        };
+        let claim = SpaceClaim::default();
+        self.claims.insert(grant.claim, claim.handle());
+        if grant.drops == Drops::default() {
+            return answer(reply, Ok(claim));
+        }
+        let dropped = self.disks.send(DropFiles(Volume::Data, grant.drops)).into_actor(self);
+        ctx.spawn(dropped.map(move |_, _, _| answer(reply, Ok(claim))));
+    }
+
+    fn raise(
+        &mut self,
+        exceeded: Limit,
+        reply: Option<oneshot::Sender<()>>,
+        ctx: &mut Context<Self>,
+    ) {
+        // Many writes may exceed the quota before the alarm is applied.
+        if self.account.raising() {
+            let Sizes { live, physical } = self.shared.sizes();
+            tracing::warn!(
+                %exceeded,
+                "live-bytes" = live,
+                "physical-bytes" = physical,
+                advice = exceeded.advice(),
+                "space quota is exceeded, raising alarm"
+            );
+        }
+        if self.raising.is_none() {
+            self.propose(AlarmAction::Activate, self.shared.member_id, ctx);
+        }
+        self.raising.get_or_insert_default().extend(reply);
+    }
+
+    fn lift(&mut self, ctx: &mut Context<Self>) {
+        self.judge(ctx);
+        let (shared, sizes) = (self.shared.clone(), self.shared.sizes());
+        if self.options.settings.quota.lifted(sizes.live).is_none() {
+            shared.set_lifted(None);
+        }
+        let progress = Progress {
+            committed: Index(shared.raft.committed.load(Ordering::Acquire)),
+            measured: shared.measured(),
+            is_replaying: shared.published.load().applied <= self.options.log_end,
+            is_leading: shared.is_leading(),
+        };
+        let due = self.decide(|account, facts| account.alarm_to_lift(facts, progress));
+        let Some(member) = due.filter(|_| !self.is_lifting) else { return };
+        if member == shared.member_id {
+            tracing::info!(
+                "live-bytes" = sizes.live,
+                "physical-bytes" = sizes.physical,
+                "space is back, lifting alarm"
+            );
+        } else if shared.published.load().members.get(member).is_some() {
+            tracing::info!("member-id" = %member, "lifting NOSPACE alarm of an absent member");
+        } else {
+            tracing::info!("member-id" = %member, "lifting NOSPACE alarm of a former member");
+        }
+        self.is_lifting = true;
+        self.propose(AlarmAction::Deactivate, member, ctx);
+    }
+
+    /// Proposes a change of an alarm. If that fails, a later write or check repeats it.
+    fn propose(&mut self, action: AlarmAction, member: MemberId, ctx: &mut Context<Self>) {
+        let alarm = pb::AlarmType::Nospace as i32;
+        let request = pb::AlarmRequest { action: action as i32, member_id: member.0, alarm };
+        let (request, done) = Requests::own(self.shared.next_id(), Command::Alarm(request));
+        self.raft.do_send(request);
+        // An entry that is lost in a leader change never gets a reply.
+        let done = tokio::time::timeout(self.options.request_timeout, done);
+        let asked = Instant::now();
+        ctx.spawn(done.into_actor(self).map(move |done, this, _| {
+            let is_applied = matches!(done, Ok(Ok(Ok(_))));
+            this.metrics.request_seconds(RequestKind::Alarm, is_applied).record(asked.elapsed());
+            let failure = if action == AlarmAction::Activate {
+                this.raising.take().into_iter().flatten().for_each(|reply| answer(reply, ()));
+                "failed to raise alarm"
+            } else {
+                this.is_lifting = false;
+                "failed to lift alarm"
+            };
+            if !is_applied {
+                tracing::warn!("{failure}");
+            }
+        }));
+    }
+}
+
+impl Actor for SpaceManager {
+    type Context = Context<Self>;
+
+    fn started(&mut self, ctx: &mut Self::Context) {
+        ctx.run_interval(LIFT_INTERVAL, Self::lift);
+    }
+}
+
+impl Handler<SpaceEvent> for SpaceManager {
+    type Result = ();
+
+    fn handle(&mut self, event: SpaceEvent, ctx: &mut Self::Context) {
+        match event {
+            SpaceEvent::Measured(usage) => {
+                self.usage = usage;
+                self.account.measured(usage);
+                self.judge(ctx);
+            }
+            SpaceEvent::QuotaExceeded(limit, reply) => self.raise(limit, Some(reply), ctx),
+            SpaceEvent::Claim { writer, bytes, reply } => self.claim(writer, bytes, reply, ctx),
+            SpaceEvent::Spent(index, bytes) => self.account.spent(index, bytes),
+            SpaceEvent::NeedsRoom(volume) => {
+                // The reserve file goes last: the writer asks again if it still lacks room.
+                let has_index = self.usage.is_some_and(|usage| usage.index_file > 0);
+                let index_file = has_index && volume == Volume::Data;
+                self.drop_files(volume, Drops { index_file, reserve_file: !index_file }, ctx);
+                self.judge(ctx);
+            }
+            SpaceEvent::Serving => self.decide(|account, facts| account.serving(facts)),
+        }
+    }
+}

@@ -1,0 +1,113 @@
+//! How writers ask the space manager (`actors/space_manager.rs`) for disk space. Writers on nearly
+//! every thread do, so its address is part of the shared state.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use actix::prelude::*;
+use quorate_core::disk_space::Usage;
+use quorate_core::quota::Limit;
+use quorate_core::repair::policy::copy_bytes;
+use quorate_core::space_account::Writer;
+use quorate_core::types::Index;
+use quorate_storage::outgoing::Permit;
+use quorate_storage::volumes::Volume;
+use tokio::sync::oneshot;
+
+use super::Shared;
+
+/// How often a write that lacks disk space is tried again.
+pub const ROOM_POLL: Duration = Duration::from_millis(100);
+
+/// The messages to the space manager.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub enum SpaceEvent {
+    /// `None` if the disk cannot be measured.
+    Measured(Option<Usage>),
+    /// A write has exceeded a quota. The reply comes once the alarm is active, or could not be
+    /// raised.
+    QuotaExceeded(Limit, oneshot::Sender<()>),
+    /// A refusal has the bytes that there is room for.
+    Claim { writer: Writer, bytes: u64, reply: oneshot::Sender<Result<SpaceClaim, u64>> },
+    /// The entries up to this index have added writes that take this much disk space.
+    Spent(Index, u64),
+    /// A write that cannot be refused needs more space on this volume, or may need it.
+    NeedsRoom(Volume),
+    /// The member has begun to serve.
+    Serving,
+}
+
+/// Disk space that is set aside for a writer, until it drops this.
+#[derive(Clone, Default, Debug)]
+pub struct SpaceClaim(Arc<AtomicBool>);
+
+impl SpaceClaim {
+    /// Whether the writer has to stop and remove its file, because the space is needed.
+    pub fn is_revoked(&self) -> bool {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn handle(&self) -> ClaimHandle {
+        ClaimHandle(Arc::downgrade(&self.0))
+    }
+}
+
+impl Permit for SpaceClaim {
+    fn is_revoked(&self) -> bool {
+        SpaceClaim::is_revoked(self)
+    }
+}
+
+/// The space manager's end of a [`SpaceClaim`].
+pub(crate) struct ClaimHandle(Weak<AtomicBool>);
+
+impl ClaimHandle {
+    pub(crate) fn has_ended(&self) -> bool {
+        self.0.strong_count() == 0
+    }
+
+    pub(crate) fn revoke(&self) {
+        if let Some(is_revoked) = self.0.upgrade() {
+            is_revoked.store(true, Ordering::Relaxed);
+        }
+    }
+}
+
+impl Shared {
+    /// Sends `event` to the space manager. Only unit tests have none.
+    pub fn tell_space(&self, event: SpaceEvent) {
+        if let Some(manager) = self.space_manager.get() {
+            manager.do_send(event);
+        }
+    }
+
+    /// Asks for `bytes` of disk space.
+    ///
+    /// # Errors
+    /// The bytes that there is room for, if they are fewer.
+    pub async fn claim_space(&self, writer: Writer, bytes: u64) -> Result<SpaceClaim, u64> {
+        let (reply, answer) = oneshot::channel();
+        self.tell_space(SpaceEvent::Claim { writer, bytes, reply });
+        answer.await.unwrap_or_else(|_| Ok(SpaceClaim::default()))
+    }
+
+    /// Asks for the disk space of a temporary copy of the engine's rows.
+    pub async fn claim_snapshot(&self) -> Option<SpaceClaim> {
+        self.claim_space(Writer::Snapshot, copy_bytes(self.sizes().live)).await.ok()
+    }
+
+    /// Raises this member's NOSPACE alarm. The future ends once it is active, or that has failed.
+    pub fn raise_nospace(&self, exceeded: Limit) -> impl Future<Output = ()> + use<> {
+        let (reply, raised) = oneshot::channel();
+        self.tell_space(SpaceEvent::QuotaExceeded(exceeded, reply));
+        async { raised.await.unwrap_or_default() }
+    }
+
+    /// Reports that a write waits for space. Repeat this with each try, after [`ROOM_POLL`].
+    pub fn wait_for_room(&self, volume: Volume) {
+        self.disk.note_waiting(self.now());
+        self.tell_space(SpaceEvent::NeedsRoom(volume));
+    }
+}
