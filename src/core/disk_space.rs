@@ -274,7 +274,7 @@ pub struct Notice {
     pub is_stalled: bool,
     /// Whether it leads, but cannot apply. It then needs the `applied` of the responses.
     pub is_stuck: bool,
-    /// Whether it is short, and the leader may lift its NOSPACE alarm once a quorum has room.
+    /// Whether it is short, and its peers may lift its NOSPACE alarm once a quorum has room.
     pub may_lift: bool,
     /// `None` if no delete could fill the disk.
     pub delete_room: Option<DeleteRoom>,
@@ -315,7 +315,8 @@ impl Peer {
         (!self.could_tell(now) || now.since_ms(at) <= NOTICE_MS).then_some(notice)
     }
 
-    fn could_tell(self, now: Uptime) -> bool {
+    /// Whether the peer has been connected long enough to send a notice.
+    pub fn could_tell(self, now: Uptime) -> bool {
         self.connected_since.is_some_and(|since| now.since_ms(since) > NOTICE_MS)
     }
 

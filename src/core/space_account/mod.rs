@@ -281,8 +281,10 @@ impl SpaceAccount {
             true => self.own_delete_room(facts.sizes),
             false => (facts.peer)(id).last_word(facts.now)?.delete_room,
         };
-        let voters = facts.members.voters();
-        let spare_voters = voters.len().checked_sub(voters.len() / 2 + 1)?;
+        let (mut voters, down) = (facts.members.voters(), voters_down(facts));
+        let quorum = voters.len() / 2 + 1;
+        voters.retain(|id| !down.contains(id));
+        let spare_voters = voters.len().checked_sub(quorum)?;
         let mut rooms = Vec::from_iter(voters.into_iter().filter_map(reported).map(left));
         rooms.sort_by_key(|room| (room.has_reserve, room.bytes));
         rooms.get(spare_voters).copied()
@@ -293,7 +295,7 @@ impl SpaceAccount {
         let Settings { reserve, auto_disarm, .. } = self.settings;
         self.claims.retain(|_, it| it.ended.is_none_or(|at| facts.now.since_ms(at) < FREEING_MS));
         let mut drops = Drops::default();
-        let mut is_short = facts.is_waiting;
+        let (mut is_short, mut is_half_spent) = (facts.is_waiting, facts.is_waiting);
         if let Some(usage) = self.usage {
             let usage = usage.with_freed(self.copied(usage));
             let lacks = |usage| reserve.is_short(usage, self.is_short);
@@ -304,13 +306,19 @@ impl SpaceAccount {
             drops.index_file = usage.index_file > 0 && reserve.is_low(usage.data, false);
             // A reserve file that has made room for a copy does not end a shortage.
             let is_copying = self.open_claims().any(|it| it.writer == Writer::Defragmentation);
-            is_short |= (self.is_short && is_copying) || lacks(without(usage, drops));
+            let usage = without(usage, drops);
+            is_short |= (self.is_short && is_copying) || lacks(usage);
+            is_half_spent |= Reserve(reserve.floor(usage.data)).is_short(usage, false);
         }
         self.is_short = is_short;
 
         let local = facts.members.local;
+        // A member that is down may be back soon, as in a rolling restart. But until then every
+        // write needs this member, which has to keep room for deletes.
+        let down = if is_short && is_half_spent { voters_down(facts) } else { Vec::new() };
         let has_room = |id| match id == local {
             true => Some(!is_short),
+            false if down.contains(&id) => Some(false),
             false => (facts.peer)(id).has_room(facts.now),
         };
         let voters = Vec::from_iter(facts.members.voters().into_iter().map(has_room));
@@ -338,8 +346,9 @@ impl SpaceAccount {
     /// Returns the member whose NOSPACE alarm this member should lift. Call this about once a
     /// second, after [`judge`](Self::judge).
     ///
-    /// A member lifts its own alarm. The leader also lifts those of former members, and the disk
-    /// alarms of members that are down or stalled.
+    /// A member lifts its own alarm, and the leader those of former members. Every member lifts the
+    /// disk alarms of members that are down or stalled, since the leader may be etcd, or may have
+    /// missed their notices.
     pub fn alarm_to_lift(&mut self, facts: Facts<'_>, progress: Progress) -> Option<MemberId> {
         let Facts { now, members, alarms, .. } = facts;
         let lifting = self.lifting.as_mut()?;
@@ -357,8 +366,8 @@ impl SpaceAccount {
         if !self.settings.auto_disarm || !is_back {
             return None;
         }
-        if is_due || !progress.is_leading {
-            return is_due.then_some(members.local);
+        if is_due {
+            return Some(members.local);
         }
         let has_room = |id: &MemberId| match *id == members.local {
             true => !self.is_short,
@@ -374,8 +383,19 @@ impl SpaceAccount {
         };
         let listed = members.members().map(|member| MemberId(member.id));
         let orphaned = alarms.orphaned(Nospace, members, &lifting.alarms_at_start);
-        orphaned.into_iter().chain(listed.filter(|id| has_quorum && is_abandoned(id))).next()
+        let orphaned = orphaned.into_iter().filter(|_| progress.is_leading);
+        orphaned.chain(listed.filter(|id| has_quorum && is_abandoned(id))).next()
     }
+}
+
+/// Returns the voters that are not connected. Without a lasting connection to a quorum, this member
+/// may be the one that was away, and it returns none.
+fn voters_down(facts: Facts<'_>) -> Vec<MemberId> {
+    let (mut voters, local) = (facts.members.voters(), facts.members.local);
+    let is_heard = |id: &&MemberId| **id == local || (facts.peer)(**id).could_tell(facts.now);
+    let has_quorum = voters.iter().filter(is_heard).count() > voters.len() / 2;
+    voters.retain(|id| has_quorum && *id != local && (facts.peer)(*id).connected_since.is_none());
+    voters
 }
 
 /// Returns the measurement that is expected without the dropped files.

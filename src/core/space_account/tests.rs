@@ -119,6 +119,19 @@ fn a_delete_is_refused_only_if_no_quorum_has_room_for_it() {
 }
 
 #[test]
+fn a_member_that_is_down_does_not_keep_the_last_quorum_writing_to_the_end() {
+    let mut member = Member::of(3);
+    assert!(!member.measure(usage(20)).raises);
+    member.world.peers.remove(&3);
+    assert_eq!(member.measure(usage(50)).verdict, Verdict::Unknown, "it may be back soon");
+    assert!(member.measure(usage(30)).raises);
+    assert_eq!(member.claim(Writer::Tombstones, 31), Err(30));
+    member.world.peers.remove(&2);
+    let alone = member.measure(usage(30));
+    assert_eq!((alone.verdict, alone.quorum_delete_room), (Verdict::Unknown, None));
+}
+
+#[test]
 fn a_defragmentation_is_refused_at_once_or_raises_no_alarm() {
     let mut member = Member::of(1);
     member.measure(usage(99));
@@ -183,7 +196,7 @@ fn a_member_lifts_its_own_alarm_when_writes_fit_again() {
 }
 
 #[test]
-fn the_leader_lifts_the_disk_alarm_of_a_member_that_is_down() {
+fn every_member_lifts_the_disk_alarm_of_a_member_that_is_down() {
     let short = Notice { is_short: true, may_lift: true, ..Notice::default() };
     let lifts = |notice, is_down: bool, free, is_leading| {
         let mut member = Member::of(3);
@@ -196,7 +209,7 @@ fn the_leader_lifts_the_disk_alarm_of_a_member_that_is_down() {
     assert_eq!(lifts(short, true, 500, true), Some(2));
     assert_eq!(lifts(Notice { is_stalled: true, ..short }, false, 500, true), Some(2));
     assert_eq!(lifts(short, false, 500, true), None, "it can lift its alarm itself");
-    assert_eq!(lifts(short, true, 500, false), None);
+    assert_eq!(lifts(short, true, 500, false), Some(2), "the leader may be etcd");
     assert_eq!(lifts(short, true, 60, true), None, "no quorum has room");
     assert_eq!(lifts(Notice { may_lift: false, ..short }, true, 500, true), None);
     assert_eq!(lifts(Notice::default(), true, 500, true), None, "its alarm has another cause");

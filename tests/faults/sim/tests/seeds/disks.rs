@@ -9,7 +9,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::maintenance_server::Maintenance as _;
 use quorate_server::api::grpc::maintenance::Maintenance;
 use quorate_server::state::shared::Shared;
-use quorate_sim::disks::{FULL, LOW, ROOMY, SHORT, is_ahead, set_free};
+use quorate_sim::disks::{FULL, LOW, RESERVE, ROOMY, SHORT, is_ahead, set_free};
 use quorate_sim::machine::{Machine, WAL_DIR};
 use quorate_sim::operator::{Layout, Operator};
 use quorate_storage::disk::{Disk as _, read_file};
@@ -244,9 +244,24 @@ fn a_member_that_has_stopped_short_of_space_still_counts_as_short() {
         sleep(A_WHILE).await;
         operator.stop([2]);
         sleep(3 * A_WHILE).await;
-        set_free(&operator.world, 1, SHORT);
+        set_free(&operator.world, 1, RESERVE * 3 / 4);
         sleep(A_WHILE).await;
         assert!(is_alarmed(operator), "the last quorum is left to fill its disks");
+        operator.finish().await;
+    });
+}
+
+#[test]
+fn the_last_quorum_stops_writes_before_one_of_its_disks_is_full() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        operator.stop([2]);
+        set_free(&operator.world, 1, RESERVE * 3 / 4);
+        sleep(3 * A_WHILE).await;
+        assert!(!is_alarmed(operator), "a restart beside a short member stops the writes");
+        set_free(&operator.world, 1, RESERVE / 4);
+        sleep(A_WHILE).await;
+        assert!(is_alarmed(operator), "the member uses up its reserve");
         operator.finish().await;
     });
 }
