@@ -150,6 +150,17 @@ impl BatchCommitter {
         self.applier.do_send(BatchCommitted { index: commit.index, durable });
     }
 
+    /// Whether missing checksums have to wait, because the WAL and commits need the last space.
+    fn lacks_room_for_checksums(&self) -> bool {
+        let is_nearly_full = |(volumes, reserve): &(Volumes, Reserve)| {
+            let space = volumes.space(Volume::Data);
+            space.is_some_and(|space| space.free < reserve.floor(space) / 4)
+        };
+        !self.shared.published.load().engine.has_checksums()
+            && (self.shared.disk.notice().is_short
+                || self.room.as_ref().is_some_and(is_nearly_full))
+    }
+
     /// Runs one step of the checksum migration, and schedules the next.
     fn add_checksums(&mut self, ctx: &mut Context<Self>) {
         if self.exit.failed() {
@@ -157,7 +168,8 @@ impl BatchCommitter {
         }
         // Do not write to an engine that is being replaced: its paths may already name the new
         // files.
-        if let Some(_in_place) = self.shared.reclaiming.try_lock() {
+        let in_place = self.shared.reclaiming.try_lock();
+        if let Some(_in_place) = in_place.filter(|_| !self.lacks_room_for_checksums()) {
             let engine = self.shared.published.load().engine.clone();
             let lacked = self.migration.is_some() || !engine.has_checksums();
             // Commits append rows ahead of the migration. Add their size to the step, so that it
@@ -180,8 +192,8 @@ impl BatchCommitter {
             }
             self.migration = Some(0);
         } else {
-            // Reset the count, or one huge step would cover all commits made during a
-            // defragmentation.
+            // Reset the count, or one huge step would cover all commits made during the
+            // pause.
             self.migration = self.migration.and(Some(0));
         }
         ctx.run_later(CHECKSUM_PAUSE, Self::add_checksums);
