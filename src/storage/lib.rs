@@ -60,6 +60,12 @@ impl FileError {
     }
 }
 
+/// Whether an error, given as its text with all causes, comes from a full disk. Engines and their
+/// libraries wrap `ENOSPC` in many ways, but all keep its text.
+pub fn is_no_space(error: &str) -> bool {
+    error.contains(&io::Error::from(nix::errno::Errno::ENOSPC).to_string())
+}
+
 /// Returns the parent directory of `path`. For a bare file name that is `.`, where `Path::parent`
 /// returns the empty path.
 fn above(path: &Path) -> &Path {

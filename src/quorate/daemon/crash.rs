@@ -90,7 +90,7 @@ fn handle(crash: u8, files: &Path, restart: &Restart) -> ! {
         finding = exit.finding().unwrap_or(finding);
     }
     restart.record(&finding);
-    restart.exec(&finding);
+    restart.exec(Some(&finding));
     // SAFETY: `_exit` terminates the process without running any more of its code.
     unsafe { libc::_exit(1) }
 }

@@ -140,6 +140,7 @@ pub(super) fn launch(
         wal,
         backup,
         exits,
+        lacks_room_for_snapshot: false,
         services,
         client_ports,
         peer_ports,

@@ -36,6 +36,8 @@ static INHERITED: Mutex<Option<Inherited>> = Mutex::new(None);
 struct MainThread {
     name: CString,
     parent_death: Option<Signal>,
+    /// The descriptors that the process was started with, such as those of its log.
+    given: Vec<RawFd>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -94,10 +96,19 @@ pub unsafe fn enable_reexec() {
     MAIN_THREAD.get_or_init(|| MainThread {
         name: prctl::get_name().unwrap_or_default(),
         parent_death: prctl::get_pdeathsig().unwrap_or_default(),
+        given: open_across_exec(),
     });
 }
 
-/// Returns the inherited state, which is empty unless a damaged member re-executed this program.
+/// Returns the descriptors that an exec would leave open, as far as /proc shows them.
+fn open_across_exec() -> Vec<RawFd> {
+    let entries = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    let open = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    // SAFETY: the call takes only integers, and fails for a descriptor that is closed.
+    open.filter(|fd| unsafe { libc::fcntl(*fd, libc::F_GETFD) } == 0).collect()
+}
+
+/// Returns the inherited state, which is empty unless a member re-executed this program.
 pub(super) fn take_inherited() -> Inherited {
     INHERITED.lock().expect("a panic aborts").take().unwrap_or_default()
 }
@@ -105,7 +116,7 @@ pub(super) fn take_inherited() -> Inherited {
 /// Re-executes this program, and returns only on failure. The new program inherits the calling
 /// thread's priority and signal mask.
 pub(super) fn exec(
-    finding: &Finding,
+    finding: Option<&Finding>,
     engine: &BuiltIn,
     sockets: &[Socket],
     execs: u32,
@@ -113,6 +124,11 @@ pub(super) fn exec(
     let Some(main) = MAIN_THREAD.get() else {
         return io::Error::other("the member is part of another program");
     };
+    // LMDB opens its file without close-on-exec, and deleting an open file frees no space.
+    for fd in open_across_exec().into_iter().filter(|fd| *fd > 2 && !main.given.contains(fd)) {
+        // SAFETY: the call takes only integers, and changes nothing before the exec.
+        unsafe { libc::fcntl(fd, libc::F_SETFD, libc::FD_CLOEXEC) };
+    }
     // A socket that cannot be inherited is bound again after the exec.
     let kept = sockets
         .iter()
@@ -122,8 +138,8 @@ pub(super) fn exec(
         name: main.name.clone(),
         execs,
         engine: engine.name().to_owned(),
-        kind: finding.kind.name().to_owned(),
-        cause: finding.cause.chars().take(CAUSE_MAX).collect(),
+        kind: finding.map_or("", |it| it.kind.name()).to_owned(),
+        cause: finding.map_or("", |it| &it.cause).chars().take(CAUSE_MAX).collect(),
         sockets: kept
             .map(|socket| (socket_of(&socket.urls[0]), socket.bound.as_fd().as_raw_fd()))
             .collect(),

@@ -1,4 +1,5 @@
 //! Records damage found in a running member, and restarts the process so that startup repairs it.
+//! A member also restarts to install a snapshot for which its old engine has to make room.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, Mutex, Weak, mpsc};
@@ -79,7 +80,7 @@ impl Restart {
     }
 
     /// Re-executes this program. If this function returns, the process must exit with code 1.
-    pub(super) fn exec(&self, finding: &Finding) {
+    pub(super) fn exec(&self, finding: Option<&Finding>) {
         // If the data directory has moved, the finding does not apply to the files that the new
         // process would open.
         if let Some(error) = self.disk.moved() {
@@ -91,9 +92,17 @@ impl Restart {
             None => "the member was stopping".to_owned(),
             Some(_) if execs >= EXECS_MAX => format!("{execs} restarts in a row have not helped"),
             Some(sockets) => {
-                tracing::info!("restarting to repair this member");
+                match finding {
+                    Some(_) => tracing::info!("restarting to repair this member"),
+                    None => tracing::info!("restarting to make room for the snapshot"),
+                }
                 reexec::exec(finding, self.engine, &sockets, execs + 1).to_string()
             }
+        };
+        let Some(finding) = finding else {
+            let hint = "the next start makes room for the snapshot";
+            quorate_telemetry::fatal!(reason, hint, "member cannot restart by itself");
+            return;
         };
         let hint = "the next start tries to repair it; `quorate utl check DIR` says more";
         quorate_telemetry::fatal!(

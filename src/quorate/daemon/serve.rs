@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use quorate_core::repair::Finding;
-use quorate_server::actors::applier::SaveIndex;
+use quorate_server::actors::applier::{SNAPSHOT_PART, SaveIndex};
 use quorate_server::actors::backup::{BackupShipper, ShipRest};
 use quorate_server::actors::integrity::Peers;
 use quorate_server::actors::raft::{DropWaiters, SaveCommit};
@@ -19,6 +19,7 @@ use quorate_server::runtime::exit::Reason;
 use quorate_server::runtime::spawn::{Arbiters, blocking, task};
 use quorate_server::state::shared::Shared;
 use quorate_signals::StopSignals;
+use quorate_storage::is_no_space;
 use quorate_telemetry::logging::with_causes;
 use tokio::sync::{mpsc, oneshot};
 
@@ -57,6 +58,8 @@ pub(super) struct Daemon {
     pub(super) backup: Option<Addr<BackupShipper>>,
     /// Receives the exit reasons that the member's components report.
     pub(super) exits: mpsc::UnboundedReceiver<Reason>,
+    /// Whether the member has failed because a snapshot's engine does not fit beside the old one.
+    pub(super) lacks_room_for_snapshot: bool,
     /// The services of each socket. Each is taken when its socket starts accepting.
     pub(super) services: Vec<Option<ListenerServices>>,
     /// The ports for clients and metrics.
@@ -89,7 +92,7 @@ impl Daemon {
         ));
         if let Err(ended) = self.publish().await {
             return match ended {
-                ExitReason::Failed => self.restart_if_damaged(None).await,
+                ExitReason::Failed => self.restart_if_it_helps(None).await,
                 ended => ended,
             };
         }
@@ -125,7 +128,7 @@ impl Daemon {
             Some(error) = self.process.failed_listeners.recv() => listener_ended(&error),
         };
         match ended {
-            ExitReason::Failed => return self.restart_if_damaged(Some(signals)).await,
+            ExitReason::Failed => return self.restart_if_it_helps(Some(signals)).await,
             // Requests that are waiting for raft would never get a response.
             ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
             ExitReason::Signal(signal) => {
@@ -174,11 +177,15 @@ impl Daemon {
 
     /// Logs why the member has stopped itself. Acknowledged writes are in the WAL, and nothing more
     /// is written.
-    fn ended(&self, reason: Option<Reason>) -> ExitReason {
+    fn ended(&mut self, reason: Option<Reason>) -> ExitReason {
         match reason {
             Some(Reason::Removed) => {
                 report::removed(&self.process.config);
                 ExitReason::Removed
+            }
+            Some(Reason::Failed { part: SNAPSHOT_PART, error }) if is_no_space(&error) => {
+                self.lacks_room_for_snapshot = true;
+                ExitReason::Failed
             }
             Some(Reason::Failed { part, error }) => {
                 let hint = "for a full disk, see docs/operations/space.md; for damaged data, `quorate utl check DIR` says what to do";
@@ -189,13 +196,16 @@ impl Daemon {
         }
     }
 
-    /// Re-executes this program if the member has failed because of damage. Returns only if the
-    /// process should exit instead.
-    async fn restart_if_damaged(&mut self, signals: Option<StopSignals>) -> ExitReason {
+    /// Re-executes this program if the member has failed because of damage, or has to close its
+    /// engine to make room for a snapshot. Returns only if the process should exit instead.
+    async fn restart_if_it_helps(&mut self, signals: Option<StopSignals>) -> ExitReason {
         if !self.shared.exit.is_damaged() {
             tokio::time::sleep(LATE_FINDING).await;
         }
-        let Some(first) = self.shared.exit.finding() else { return ExitReason::Failed };
+        let first = self.shared.exit.finding();
+        if first.is_none() && !self.lacks_room_for_snapshot {
+            return ExitReason::Failed;
+        }
         tokio::join!(self.record(first.clone()), self.member.withdraw());
         // From here on, a stop signal terminates the process directly.
         if let Err(error) = signals::stop_handling() {
@@ -205,7 +215,7 @@ impl Daemon {
             Some(standby) => standby.end().await,
             None => self.client_ports.retire().await,
         }
-        let worst = self.shared.exit.finding().expect("a finding stays");
+        let worst = self.shared.exit.finding();
         if worst != first {
             self.record(worst.clone()).await;
         }
@@ -217,11 +227,12 @@ impl Daemon {
         if let Some(log) = &self.process.audit {
             log.stop(self.member.published().store.revision(), true);
         }
-        self.process.restart.exec(&worst);
+        self.process.restart.exec(worst.as_ref());
         ExitReason::Failed
     }
 
-    async fn record(&self, finding: Finding) {
+    async fn record(&self, finding: Option<Finding>) {
+        let Some(finding) = finding else { return };
         let restart = self.process.restart.clone();
         blocking(move || restart.record(&finding)).await.ok();
     }

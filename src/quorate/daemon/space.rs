@@ -8,7 +8,7 @@ use quorate_config::Config;
 use quorate_core::disk_space::Reserve;
 use quorate_storage::disk::{OsDisk, SharedDisk, space_for};
 use quorate_storage::volumes::{Volume, Volumes};
-use quorate_storage::wal;
+use quorate_storage::{is_no_space, wal};
 use quorate_telemetry::logging::with_causes;
 
 use super::error::StartError;
@@ -62,10 +62,9 @@ pub(super) async fn wait_for_room(
     disk: &SharedDisk,
     error: StartError,
 ) -> Result<(), StartError> {
-    // Engines and their libraries wrap the error in many ways, but all keep its text.
-    let (text, no_space) = (with_causes(&error), std::io::Error::from(nix::errno::Errno::ENOSPC));
+    let text = with_causes(&error);
     let is_restart = wal::has_log(&**disk, &config.member.wal_dir()).unwrap_or(false);
-    if reserve(config).0 == 0 || !is_restart || !text.contains(&no_space.to_string()) {
+    if reserve(config).0 == 0 || !is_restart || !is_no_space(&text) {
         return Err(error);
     }
     tracing::error!(

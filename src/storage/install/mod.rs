@@ -14,12 +14,15 @@
 //!
 //! A crash at any point leaves either the old engine or the new engine. With the old engine, the
 //! WAL shows that the engine is behind, and the next start installs the received database again.
+//!
+//! If the disk cannot hold both engines, a start first replaces the old engine with an empty one, by
+//! the same steps. The WAL has recorded the snapshot by then, so the old engine is of no more use.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine_api::{Durability, Engine, EngineError, Table};
+use engine_api::{Batch, Durability, Engine, EngineError, Table};
 use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
 use engine_built_in::Home;
 use engine_shared::replace::{beside, follow_links};
@@ -32,13 +35,13 @@ use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::v2::ReplayError;
 use quorate_proto::raftpb;
-use quorate_telemetry::logging::list;
+use quorate_telemetry::logging::{list, with_causes};
 
-use super::FileError;
 use super::bulk_load::{fill, foreign_buckets};
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
-use crate::disk::{OpenMode, SharedDisk};
+use super::{FileError, is_no_space};
+use crate::disk::{DiskFile, OpenMode, SharedDisk};
 
 /// Opens the configured engine in a directory, which an engine without files ignores.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
@@ -183,12 +186,38 @@ impl Installer {
     }
 
     /// Like [`Installer::install`], but unthrottled. For use at startup, when there are no WAL
-    /// syncs to delay.
+    /// syncs to delay. The old engine has to be closed, since it gives way if the disk is full.
     pub fn install_alone(
         &self,
         snapshot: &raftpb::Snapshot,
     ) -> Result<Arc<dyn Engine>, InstallError> {
-        self.install_with(&self.open_alone, snapshot)
+        match (self.install_with(&self.open_alone, snapshot), &self.home) {
+            (Err(error), Some(home)) if is_no_space(&with_causes(&error)) => {
+                self.discard_old(home, index_of(snapshot))?;
+                self.install_with(&self.open_alone, snapshot)
+            }
+            (installed, _) => installed,
+        }
+    }
+
+    /// Empties the old engine, after checking the database for the snapshot at `index`. An empty
+    /// engine stays, because a start may tell the kind of engine by its files.
+    fn discard_old(&self, home: &Home, index: u64) -> Result<(), InstallError> {
+        let path = self.received(index)?;
+        self.verify(&path, index)?;
+        self.read(&path, index)?;
+        tracing::warn!(
+            "snapshot-index" = index,
+            "the disk has no room for two engines; deleting the one that the snapshot replaces"
+        );
+        let empty =
+            |engine: &dyn Engine| Ok(engine.commit(&Batch::default(), Durability::Durable)?);
+        self.replace(home, &self.open_alone, empty).map(drop)
+    }
+
+    fn received(&self, index: u64) -> Result<PathBuf, InstallError> {
+        let path = self.snaps.dir().join(quorate_core::snap::db_name(index));
+        Ok(self.snaps.received_db(index)?.ok_or(SnapError::NoDb { path, index })?)
     }
 
     fn install_with(
@@ -196,20 +225,26 @@ impl Installer {
         open_new: &OpenEngine,
         snapshot: &raftpb::Snapshot,
     ) -> Result<Arc<dyn Engine>, InstallError> {
-        let index = index_of(snapshot);
-        let Some(path) = self.snaps.received_db(index)? else {
-            let path = self.snaps.dir().join(quorate_core::snap::db_name(index));
-            return Err(SnapError::NoDb { path, index }.into());
-        };
+        let path = self.received(index_of(snapshot))?;
         let Some(home) = &self.home else {
             let engine = self.open()?;
             self.fill(&*engine, &path, snapshot)?;
             return Ok(engine);
         };
+        self.replace(home, open_new, |engine| self.fill(engine, &path, snapshot))
+    }
+
+    /// Puts a new engine in the place of the old one. `fill` has to make its content durable.
+    fn replace(
+        &self,
+        home: &Home,
+        open_new: &OpenEngine,
+        fill: impl FnOnce(&dyn Engine) -> Result<(), InstallError>,
+    ) -> Result<Arc<dyn Engine>, InstallError> {
         let aside = home.installing();
         self.clear(home)?;
         let engine = open_new(&aside)?;
-        self.fill(&*engine, &path, snapshot)?;
+        fill(&*engine)?;
         // Close the engine before the rename, because it refers to its files by path.
         drop(engine);
         if let Some(file) = home.file {
@@ -247,8 +282,12 @@ impl Installer {
         let copied = self.copy(engine, path, snapshot);
         // The database is verified after the copy, to catch corruption during the copy too.
         // Corruption takes precedence over any other error, since it may be the cause.
-        match self.snaps.db_is_intact(index_of(snapshot), &mut |_| ControlFlow::Continue(()))? {
-            true => copied,
+        self.verify(path, index_of(snapshot)).and(copied)
+    }
+
+    fn verify(&self, path: &Path, index: u64) -> Result<(), InstallError> {
+        match self.snaps.db_is_intact(index, &mut |_| ControlFlow::Continue(()))? {
+            true => Ok(()),
             false => Err(InstallError::Database { path: path.into(), source: BboltError::Changed }),
         }
     }
@@ -262,9 +301,7 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let damaged =
             |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
-        let file = self.disk.open(path, OpenMode::Read).map_err(FileError::at("open", path))?;
-        let reader = Reader::open(file).map_err(damaged)?;
-        self.check(&reader, path, index_of(snapshot))?;
+        let reader = self.read(path, index_of(snapshot))?;
         let foreign = foreign_buckets(&reader).map_err(damaged)?;
         if !foreign.is_empty() {
             tracing::warn!(
@@ -298,16 +335,13 @@ impl Installer {
         Ok(())
     }
 
-    /// Rejects a database that is behind the snapshot's index or has an unsupported storage
+    /// Opens a database, unless it is behind the snapshot's index or has an unsupported storage
     /// version.
-    fn check<R: quorate_core::bbolt::ReadAt>(
-        &self,
-        reader: &Reader<R>,
-        path: &Path,
-        index: u64,
-    ) -> Result<(), InstallError> {
+    fn read(&self, path: &Path, index: u64) -> Result<Reader<Box<dyn DiskFile>>, InstallError> {
         let damaged =
             |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
+        let file = self.disk.open(path, OpenMode::Read).map_err(FileError::at("open", path))?;
+        let reader = Reader::open(file).map_err(damaged)?;
         let meta = reader.bucket(Table::Meta.name().as_bytes()).map_err(damaged)?;
         let get = |key: &[u8]| match &meta {
             Some(meta) => meta.get(key).map_err(damaged),
@@ -327,7 +361,7 @@ impl Installer {
                 return Err(InstallError::TooNew { path: path.to_path_buf(), found, server });
             }
         }
-        Ok(())
+        Ok(reader)
     }
 
     fn exists(&self, path: &Path) -> Result<bool, InstallError> {

@@ -1,7 +1,6 @@
 use std::io;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use engine_api::Batch;
 use parking_lot::Mutex;
 use quorate_config::{LogFormat, LogLevel};
 use quorate_core::bbolt::{
@@ -12,7 +11,7 @@ use quorate_core::snap::V2Membership;
 use quorate_telemetry::logging::{Line, Logger, Sink};
 
 use super::*;
-use crate::disk::{Disk, DiskFile, OsDisk};
+use crate::disk::{Disk, OsDisk};
 use crate::test_support::{installer, open_redb, version};
 
 /// A disk on which directory operations fail after a given count, as if the power had failed.
@@ -241,6 +240,61 @@ fn a_crash_at_any_step_leaves_the_file_of_an_engine_that_shares_its_directory() 
     }
     assert!(seen.is_sorted() && seen.len() > 3, "{seen:?}");
     assert!(seen.contains(&3) && seen.contains(&9), "{seen:?}");
+}
+
+/// An installer for a directory with an engine at index 3, whose first new engine finds no space.
+fn on_a_full_disk(disk: SharedDisk, dir: &Path) -> Installer {
+    let engine = open_redb()(&dir.join("engine-redb")).unwrap();
+    engine.commit(&content(3, &[member(1, false)], &[]), Durability::Durable).unwrap();
+    let opened = AtomicUsize::new(0);
+    let open: OpenEngine = Arc::new(move |dir| match opened.fetch_add(1, Ordering::Relaxed) {
+        0 => Err(engine_shared::files::failed("write", dir, nix::errno::Errno::ENOSPC.into())),
+        _ => open_redb()(dir),
+    });
+    installer(disk, dir, true).with_open_alone(open)
+}
+
+#[test]
+fn on_a_full_disk_the_old_engine_gives_way_and_a_crash_loses_nothing() {
+    needs::require!(Slow);
+    let (received, mut seen) = (snapshot(9, &[1], &[]), Vec::new());
+    for halt in 0.. {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        receive(dir, 9, &content(9, &[member(1, false)], &[]));
+        let halting = Arc::new(Halting(AtomicUsize::new(halt)));
+        let done = on_a_full_disk(halting, dir).install_alone(&received).is_ok();
+        let installer = installer(Arc::new(OsDisk), dir, true);
+        installer.clean().unwrap();
+        assert_eq!(installer.missing().unwrap(), None, "halted after {halt}");
+        seen.push(stored(&*installer.open().unwrap()).applied.0);
+        assert!(installer.has_received(9).unwrap());
+        if done {
+            break;
+        }
+    }
+    seen.dedup();
+    assert_eq!(seen, [3, 0, 9]);
+}
+
+#[test]
+fn the_old_engine_does_not_give_way_to_a_database_that_cannot_replace_it() {
+    for (found, is_changed) in [(8, false), (9, true)] {
+        let dir = tempfile::tempdir().unwrap();
+        let dir = dir.path();
+        receive(dir, 9, &content(found, &[member(1, false)], &[]));
+        let installer = on_a_full_disk(Arc::new(OsDisk), dir);
+        if is_changed {
+            let path = installer.received(9).unwrap();
+            let mut bytes = std::fs::read(&path).unwrap();
+            let middle = bytes.len() / 2;
+            bytes[middle] ^= 1;
+            std::fs::write(path, bytes).unwrap();
+        }
+        let error = installer.install_alone(&snapshot(9, &[1], &[])).err().unwrap();
+        assert!(!is_no_space(&with_causes(&error)), "{error}");
+        assert_eq!(stored(&*installer.open().unwrap()).applied.0, 3);
+    }
 }
 
 #[test]

@@ -73,6 +73,9 @@ use batches::Batches;
 use metrics::ApplierMetrics;
 use save_index::IndexSaver;
 
+/// The part that is reported as failed if a snapshot cannot be installed.
+pub const SNAPSHOT_PART: &str = "snapshot";
+
 /// Committed entries, and the callers that are waiting for them or for later entries.
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -239,7 +242,7 @@ impl Applier {
         if let Some(snapshot) = &apply.snapshot {
             self.waiters.snapshot_installed();
             if let Err(error) = self.install(snapshot) {
-                return self.deps.exit.engine_failed("snapshot", &error);
+                return self.deps.exit.engine_failed(SNAPSHOT_PART, &error);
             }
             if self.machine.members.removed().any(|id| id == self.deps.shared.member_id) {
                 self.stop_removed(ctx);
