@@ -55,6 +55,12 @@ pub async fn run(
 
 fn lines(report: &Report, globals: &Globals) -> Vec<String> {
     let mut lines = Vec::new();
+    let working = report.endpoints.iter().filter(|it| !it.waits).map(|it| it.address.as_str());
+    let working = Vec::from_iter(working);
+    let command = |words: &Vec<String>| match (1..report.endpoints.len()).contains(&working.len()) {
+        true => format!("  $ {}", globals.command_line_for(&working.join(","), words)),
+        false => format!("  $ {}", globals.command_line(words)),
+    };
     let is_alike = |a: &Problem, b: &Problem| (&a.advice, &a.commands) == (&b.advice, &b.commands);
     for alike in report.problems.chunk_by(is_alike) {
         for Problem { severity, title, .. } in alike {
@@ -62,8 +68,7 @@ fn lines(report: &Report, globals: &Globals) -> Vec<String> {
             lines.push(format!("{severity}: {title}"));
         }
         lines.push(format!("  {}", alike[0].advice));
-        lines
-            .extend(alike[0].commands.iter().map(|it| format!("  $ {}", globals.command_line(it))));
+        lines.extend(alike[0].commands.iter().map(command));
         lines.push(String::new());
     }
     let mut section = |heading: &str, rows: Vec<String>| {

@@ -169,6 +169,17 @@ const CONNECTION_FLAGS: [&str; 10] = [
     "user",
 ];
 
+fn has_variable(flag: &str) -> bool {
+    std::env::var_os(variable(flag)).is_some_and(|it| !it.is_empty())
+}
+
+fn command_line(flags: &[String], words: &[String]) -> String {
+    let is_set =
+        |word: &&String| word.starts_with("--command-timeout=") && has_variable("command-timeout");
+    let words = flags.iter().chain(words.iter().filter(|it| !is_set(it)));
+    format!("quorate ctl {}", shell::line(&Vec::from_iter(words)))
+}
+
 impl Globals {
     /// Records which flags were given on the command line. Setting both a flag and its environment
     /// variable is an error, so a printed command must not repeat what a variable has set.
@@ -190,12 +201,19 @@ impl Globals {
     /// Returns a command line that runs `quorate ctl` with `words` against the same cluster, when
     /// pasted into the same shell.
     pub fn command_line(&self, words: &[String]) -> String {
-        let is_set = |word: &&String| {
-            word.starts_with("--command-timeout=")
-                && std::env::var_os(variable("command-timeout")).is_some_and(|it| !it.is_empty())
-        };
-        let words = self.connection_flags.iter().chain(words.iter().filter(|it| !is_set(it)));
-        format!("quorate ctl {}", shell::line(&Vec::from_iter(words)))
+        command_line(&self.connection_flags, words)
+    }
+
+    /// Like [`Globals::command_line`], but with these `endpoints` in place of the given ones.
+    pub fn command_line_for(&self, endpoints: &str, words: &[String]) -> String {
+        let mut flags = self.connection_flags.clone();
+        if let Some(flag) = flags.iter_mut().find(|it| it.starts_with("--endpoints=")) {
+            *flag = format!("--endpoints={endpoints}");
+        } else if has_variable("endpoints") {
+            let setting = format!("{}={endpoints}", variable("endpoints"));
+            return format!("env {} {}", shell::line(&[&setting]), command_line(&flags, words));
+        }
+        command_line(&flags, words)
     }
 
     /// Replaces the endpoints with those from the DNS SRV records, if `--discovery-srv` is set.

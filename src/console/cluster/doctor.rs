@@ -56,6 +56,9 @@ pub struct EndpointSummary {
     pub address: String,
     /// The member that responded at this address, or why none did.
     pub answer: String,
+    /// Whether that member waits for disk space, so that commands would hang there.
+    #[serde(skip)]
+    pub waits: bool,
 }
 
 #[derive(Serialize)]
@@ -158,7 +161,8 @@ async fn without_members(visitor: &Visitor, error: Error) -> Report {
         critical("No member answers", format!("{}. {hint}", error.message))
     };
     let address = |server: &Server| Some(server.client.endpoints().next()?.to_string());
-    let silent = |address| EndpointSummary { address, answer: "it lists no members".to_owned() };
+    let answer = "it lists no members";
+    let silent = |address| EndpointSummary { address, answer: answer.to_owned(), waits: false };
     let mut report = Report {
         health: Health::without_answers(&problem.title),
         endpoints: visitor.servers.iter().filter_map(address).map(silent).collect(),
@@ -182,7 +186,9 @@ impl Report {
                 Err(Silence::Learner) => "a learner".to_owned(),
                 Err(Silence::Failure(why)) => why.clone(),
             };
-            self.endpoints.push(EndpointSummary { address: address.clone(), answer });
+            let waits =
+                member.and_then(|id| cluster.member(id)).is_some_and(Member::waits_for_space);
+            self.endpoints.push(EndpointSummary { address: address.clone(), answer, waits });
         }
     }
 

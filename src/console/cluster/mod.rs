@@ -241,6 +241,10 @@ impl Member {
         self.metrics.as_ref().is_some_and(|metrics| metrics.product == "quorate")
     }
 
+    fn waits_for_space(&self) -> bool {
+        self.metrics.as_ref().and_then(|it| it.signs.disk).is_some_and(|disk| disk.is_waiting)
+    }
+
     /// Whether it runs with `--hold-cluster-version`.
     pub fn holds_version(&self) -> bool {
         self.metrics.as_ref().is_some_and(|metrics| metrics.signs.holds_version)

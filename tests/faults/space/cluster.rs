@@ -6,6 +6,7 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
+use super::take_space;
 use crate::features::migration::doctor::wait_for_problem;
 use crate::features::migration::{ctl, must};
 use crate::kit::manual::command;
@@ -117,5 +118,68 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         assert!((0..3).all(|node| !cluster.has_ended(node)));
         drop(cluster);
         drop(disks);
+    });
+}
+
+#[test]
+fn a_follower_with_room_for_only_two_copies_installs_a_snapshot() {
+    needs::require!(Slow);
+    // The space that `fjall` takes meanwhile depends on its background threads.
+    for engine in ["redb", "bbolt", "lmdb"] {
+        rig::run(async {
+            let engine = format!("--engine={engine}");
+            let flags = [&engine, "--snapshot-count=10", "--snapshot-catchup-entries=5"];
+            // Neither the WAL nor the reserve file can then make enough room.
+            let kept = ["--max-wals=0", "--disk-reserve-bytes=8388608"];
+            let options = Options::default().with(&flags).with(&kept);
+            let mut cluster = Cluster::prepare(Program::Quorate, 3, options);
+            let data = cluster.members[0].data.clone();
+            let Some(disk) = Tmpfs::mount(&data, 600) else { return };
+            cluster.heal();
+            cluster.wait_ready().await;
+            cluster.let_lead(1).await;
+            for n in 0..600 {
+                cluster.client(0).put(&format!("k{n}"), vec![1; 100_000]).await.unwrap();
+            }
+            cluster.terminate(0).await;
+            fill(&cluster.client(1), 100, 10).await;
+            // The received database takes 60 MB, and leaves room for half of a new engine.
+            take_space(&data.join("other"), 95_000_000);
+            cluster.run_until(0, "restarting to make room for the snapshot").await;
+            cluster.wait_serving(0).await;
+            assert!(cluster.members[0].log_text().contains("no room for two engines"));
+            let [own, leader] = [0, 1].map(|node| cluster.client(node));
+            assert_eq!(own.revision().await.unwrap(), leader.revision().await.unwrap());
+            drop(cluster);
+            drop(disk);
+        });
+    }
+}
+
+#[test]
+fn doctor_sends_no_command_to_a_member_that_waits() {
+    needs::require!(Slow);
+    rig::run(async {
+        let options = Options::default().with(&["--quota-backend-bytes=60000000"]);
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, options);
+        let Some(disk) = Tmpfs::mount(&cluster.members[0].data, 40) else { return };
+        cluster.heal();
+        cluster.wait_ready().await;
+        cluster.let_lead(1).await;
+        let put = async || cluster.client(1).put("k", vec![1; 200_000]).await;
+        while !put().await.is_err_and(|it| it.message().ends_with("database space exceeded")) {}
+        let ports = cluster.client_ports();
+        let commands = wait_for("the advice", async || {
+            let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
+            let is_complete =
+                report.contains("it waits for space") && report.contains("compaction");
+            let commands = report.lines().filter(|line| line.starts_with("  $ "));
+            if is_complete { Ok(String::from_iter(commands)) } else { Err(report) }
+        })
+        .await;
+        let named = Vec::from_iter(ports.iter().map(|port| commands.contains(&format!(":{port}"))));
+        assert_eq!(named, [false, true, true], "{commands}");
+        drop(cluster);
+        drop(disk);
     });
 }

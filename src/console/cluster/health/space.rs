@@ -74,7 +74,10 @@ fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
     }
     let state = describe(disk, status);
     if disk.is_waiting {
-        Some(format!("{state} Deletes and compactions wait too. {MAKE_ROOM}"))
+        Some(format!(
+            "{state} Deletes and compactions wait too on this member. {MAKE_ROOM} If neither is \
+             possible, see \"Full disk\" in docs/operations/space.md."
+        ))
     } else if file < SMALL_FILE_BYTES.max((size - free) / 4.0) {
         Some(format!(
             "{state} So it is not the database that fills the disk. {MAKE_ROOM} The last resort is \
@@ -242,13 +245,18 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
         "The alarm is NOSPACE.",
     );
     // The remedy targets the fullest member, because the member that raised the alarm may be down
-    // or removed.
+    // or removed. A member that waits has a problem of its own, and no command helps it.
     let share = |(member, status): &(&Member, &Status)| {
         let usage = Usage::of(member, status);
         let disk_share = usage.full_disk.map_or(0.0, |disk| 1.0 - disk.room / disk.data.size);
         usage.quota_share.max(usage.physical_share).max(disk_share)
     };
-    let fullest = cluster.inside().max_by(|a, b| share(a).total_cmp(&share(b)));
+    let can_be_helped = |(member, status): &(&Member, &Status)| {
+        !member.waits_for_space() && !Usage::of(member, status).has_room()
+    };
+    let fullest = cluster
+        .inside()
+        .max_by(|a, b| can_be_helped(a).cmp(&can_be_helped(b)).then(share(a).total_cmp(&share(b))));
     let is_cured = match fullest {
         Some((member, status))
             if status.quota.is_none() || !Usage::of(member, status).has_room() =>
@@ -256,7 +264,8 @@ fn no_space(cluster: &Cluster, alarm: &Alarm) -> Problem {
             add_remedy(&mut problem, cluster, member, status)
         }
         _ => {
-            problem.advice += " There is room now, with no need to compact or defragment.";
+            problem.advice +=
+                " The members that answer have room now, with no need to compact or defragment.";
             true
         }
     };
@@ -306,7 +315,7 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
     evidence.unknown_for("no quota is reported by", unknown);
     for (member, status) in cluster.inside() {
         let (name, usage) = (member.called(), Usage::of(member, status));
-        if usage.full_disk.is_some_and(|disk| disk.is_waiting) {
+        if member.waits_for_space() {
             let title = format!("The disk of {name} is full, and it waits for space");
             let mut problem = critical(title, "It goes on by itself once there is room.");
             add_remedy(&mut problem, cluster, member, status);
