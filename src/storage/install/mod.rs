@@ -15,8 +15,8 @@
 //! A crash at any point leaves either the old engine or the new engine. With the old engine, the
 //! WAL shows that the engine is behind, and the next start installs the received database again.
 //!
-//! If the disk cannot hold both engines, a start first replaces the old engine with an empty one, by
-//! the same steps. The WAL has recorded the snapshot by then, so the old engine is of no more use.
+//! If the disk cannot hold both engines, a start first replaces the old engine with an empty one,
+//! by the same steps. The WAL has recorded the snapshot by then, so nothing needs the old engine.
 
 use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
