@@ -4,7 +4,7 @@
 //! The test tries `WAY_OUT_SEEDS` seeds, starting at `WAY_OUT_SEED`.
 
 use std::collections::BTreeSet;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_proto::etcdserverpb as pb;
@@ -21,13 +21,15 @@ use crate::kit::process::may_run_as;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, TIMEOUT, wait_for};
+use crate::kit::rig::{self, wait_for};
 use crate::kit::tmpfs::Tmpfs;
 
 const MIB: u64 = 1 << 20;
 /// The smallest disk that gets the whole default reserve.
 const DISK_MIB: u64 = 280;
 const NOBODY: u32 = 65534;
+/// A round takes as long as its compaction and defragmentation, so time bounds nothing.
+const ROUNDS_MAX: u32 = 15;
 const OTHER_FILE: &str = "other";
 
 #[derive(Clone, Copy, PartialEq, Debug)]
@@ -233,11 +235,10 @@ async fn finds_the_way_out(seed: u64) {
     let keys = if case.filling == Filling::History { keys.min(128) } else { keys };
     let keys = keys.next_multiple_of(case.folders);
     let mut operator = Operator { case: &case, cluster: &cluster, deleted: 0, keys };
-    let (deadline, mut advice) = (Instant::now() + TIMEOUT, String::new());
-    let mut rounds = 0;
+    let (mut advice, mut rounds) = (String::new(), 0);
     while let Err(status) = client.put("/after", vec![7; 100_000]).await {
         assert!(is_refusal(&status), "{status}");
-        assert!(Instant::now() < deadline, "no way out after {rounds} rounds: {advice}");
+        assert!(rounds < ROUNDS_MAX, "no way out after {rounds} rounds: {advice}");
         (advice, rounds) = (operator.follow().await, rounds + 1);
         // Members look at their sizes once a second.
         tokio::time::sleep(Duration::from_secs(1)).await;
