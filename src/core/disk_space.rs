@@ -156,6 +156,11 @@ impl Reserve {
         self.on(space) / 2
     }
 
+    /// Whether missing checksums may be added. The WAL and commits need the last space.
+    pub fn has_room_for_checksums(self, space: Space) -> bool {
+        space.free >= self.floor(space) / 4
+    }
+
     /// The free space below which a disk becomes low.
     pub fn low(self) -> u64 {
         self.0.saturating_mul(LOW_RESERVES)

@@ -154,7 +154,7 @@ impl BatchCommitter {
     fn lacks_room_for_checksums(&self) -> bool {
         let is_nearly_full = |(volumes, reserve): &(Volumes, Reserve)| {
             let space = volumes.space(Volume::Data);
-            space.is_some_and(|space| space.free < reserve.floor(space) / 4)
+            space.is_some_and(|space| !reserve.has_room_for_checksums(space))
         };
         !self.shared.published.load().engine.has_checksums()
             && (self.shared.disk.notice().is_short
@@ -234,9 +234,11 @@ mod tests {
     use engine_api::Table;
     use engine_conformance::Failing;
     use engine_memory::Memory;
+    use quorate_core::disk_space::Space;
     use quorate_core::meta::CONSISTENT_INDEX;
     use quorate_core::repair::progress::Position;
     use quorate_core::types::Term;
+    use quorate_storage::disk::{Disk as _, MemDisk};
     use tokio::sync::mpsc;
 
     use super::*;
@@ -270,6 +272,26 @@ mod tests {
             });
         });
         thread.join().unwrap();
+    }
+
+    #[test]
+    fn missing_checksums_leave_the_last_space_to_commits() {
+        actix::System::new().block_on(async {
+            let (disk, shared) = (MemDisk::new(), Bench::new().shared);
+            let dir = std::path::Path::new("/data");
+            disk.create_dir_all(dir).unwrap();
+            let volumes = Volumes::new(Arc::new(disk.clone()), dir, dir, None);
+            let probe = Probe(mpsc::unbounded_channel().0).start().recipient();
+            let committer = BatchCommitter::new(probe, shared.clone(), Exit::new().0)
+                .waiting_for_room(volumes, Reserve(64 << 20));
+            let waits = |mib: u64| {
+                disk.report_space(Some(Space { free: mib << 20, size: 1 << 30, inodes: None }));
+                committer.lacks_room_for_checksums()
+            };
+            assert!(waits(7) && !waits(8));
+            shared.disk.change_notice(|notice| notice.is_short = true);
+            assert!(waits(60));
+        });
     }
 
     /// A commit must not be reported as durable unless it is, because the WAL up to a durable
