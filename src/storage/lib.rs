@@ -60,10 +60,11 @@ impl FileError {
     }
 }
 
-/// Whether an error, given as its text with all causes, comes from a full disk. Engines and their
-/// libraries wrap `ENOSPC` in many ways, but all keep its text.
+/// Like [`FileError::is_full`], for an error that is given as its text with all causes. Engines and
+/// their libraries wrap the system's errors in many ways, but all keep the text.
 pub fn is_no_space(error: &str) -> bool {
-    error.contains(&io::Error::from(nix::errno::Errno::ENOSPC).to_string())
+    use nix::errno::Errno::{EDQUOT, ENOSPC};
+    [ENOSPC, EDQUOT].into_iter().any(|errno| error.contains(&io::Error::from(errno).to_string()))
 }
 
 /// Returns the parent directory of `path`. For a bare file name that is `.`, where `Path::parent`
@@ -165,6 +166,15 @@ fn remove_until_locked(
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_kind_and_the_text_of_an_error_agree_on_a_full_disk() {
+        use nix::errno::Errno::{EDQUOT, EIO, ENOSPC};
+        for (errno, expected) in [(ENOSPC, true), (EDQUOT, true), (EIO, false)] {
+            let error = FileError::at("write", Path::new("db"))(errno.into());
+            assert_eq!((error.is_full(), is_no_space(&error.to_string())), (expected, expected));
+        }
+    }
 
     #[test]
     fn a_name_alone_is_in_the_directory_of_the_process() {

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use actix::prelude::*;
 use quorate_core::repair::Finding;
-use quorate_server::actors::applier::{SNAPSHOT_PART, SaveIndex};
+use quorate_server::actors::applier::SaveIndex;
 use quorate_server::actors::backup::{BackupShipper, ShipRest};
 use quorate_server::actors::integrity::Peers;
 use quorate_server::actors::raft::{DropWaiters, SaveCommit};
@@ -19,7 +19,6 @@ use quorate_server::runtime::exit::Reason;
 use quorate_server::runtime::spawn::{Arbiters, blocking, task};
 use quorate_server::state::shared::Shared;
 use quorate_signals::StopSignals;
-use quorate_storage::is_no_space;
 use quorate_telemetry::logging::with_causes;
 use tokio::sync::{mpsc, oneshot};
 
@@ -183,7 +182,7 @@ impl Daemon {
                 report::removed(&self.process.config);
                 ExitReason::Removed
             }
-            Some(Reason::Failed { part: SNAPSHOT_PART, error }) if is_no_space(&error) => {
+            Some(Reason::NoRoomForSnapshot) => {
                 self.lacks_room_for_snapshot = true;
                 ExitReason::Failed
             }

@@ -17,6 +17,8 @@ pub enum Reason {
     Failed { part: &'static str, error: String },
     /// Its files are damaged. The next start repairs them.
     Damaged(Finding),
+    /// A received snapshot fits on the disk only without the old engine, which a start deletes.
+    NoRoomForSnapshot,
     /// This member was removed from the cluster. Exit code 0.
     Removed,
 }
@@ -91,6 +93,14 @@ impl Exit {
         if !self.report_if_damage(error) && !self.is_damaged() {
             self.fail(part, error);
         }
+    }
+
+    /// Reports that the member has to restart, to make room for the snapshot in its WAL.
+    pub fn lacks_room_for_snapshot(&self) {
+        self.halt();
+        self.state.failed.store(true, Ordering::Release);
+        tracing::warn!("restarting, because the snapshot fits only without the old engine");
+        drop(self.reasons.send(Reason::NoRoomForSnapshot));
     }
 
     /// The first report of the most severe kind of damage.

@@ -79,6 +79,13 @@ pub enum InstallError {
     V2(#[from] ReplayError),
 }
 
+impl InstallError {
+    /// Whether the disk is full.
+    pub fn is_full(&self) -> bool {
+        is_no_space(&with_causes(self))
+    }
+}
+
 /// Installs the databases that were received in `snaps`.
 #[derive(Clone)]
 pub struct Installer {
@@ -192,7 +199,7 @@ impl Installer {
         snapshot: &raftpb::Snapshot,
     ) -> Result<Arc<dyn Engine>, InstallError> {
         match (self.install_with(&self.open_alone, snapshot), &self.home) {
-            (Err(error), Some(home)) if is_no_space(&with_causes(&error)) => {
+            (Err(error), Some(home)) if error.is_full() => {
                 self.discard_old(home, index_of(snapshot))?;
                 self.install_with(&self.open_alone, snapshot)
             }

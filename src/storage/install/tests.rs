@@ -292,7 +292,7 @@ fn the_old_engine_does_not_give_way_to_a_database_that_cannot_replace_it() {
             std::fs::write(path, bytes).unwrap();
         }
         let error = installer.install_alone(&snapshot(9, &[1], &[])).err().unwrap();
-        assert!(!is_no_space(&with_causes(&error)), "{error}");
+        assert!(!error.is_full(), "{error}");
         assert_eq!(stored(&*installer.open().unwrap()).applied.0, 3);
     }
 }

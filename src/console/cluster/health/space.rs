@@ -16,7 +16,8 @@ const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
 /// database does not help.
 const SMALL_FILE_BYTES: f64 = 16.0 * MIB;
 const FEW_INODES: f64 = 100.0;
-/// A defragmentation leaves half of this free, or half of all free space.
+/// A member that does not report its room for a copy leaves half of this free during a
+/// defragmentation, or half of all free space.
 const COPY_KEEPS: f64 = 64.0 * MIB;
 const DATA_DISK: &str = "The disk of its data";
 const WAL_DISK: &str = "The disk of its WAL (--wal-dir)";

@@ -73,9 +73,6 @@ use batches::Batches;
 use metrics::ApplierMetrics;
 use save_index::IndexSaver;
 
-/// The part that is reported as failed if a snapshot cannot be installed.
-pub const SNAPSHOT_PART: &str = "snapshot";
-
 /// Committed entries, and the callers that are waiting for them or for later entries.
 #[derive(Message)]
 #[rtype(result = "()")]
@@ -241,8 +238,10 @@ impl Applier {
         }
         if let Some(snapshot) = &apply.snapshot {
             self.waiters.snapshot_installed();
-            if let Err(error) = self.install(snapshot) {
-                return self.deps.exit.engine_failed(SNAPSHOT_PART, &error);
+            match self.install(snapshot) {
+                Ok(()) => {}
+                Err(error) if error.is_full() => return self.deps.exit.lacks_room_for_snapshot(),
+                Err(error) => return self.deps.exit.engine_failed("snapshot", &error),
             }
             if self.machine.members.removed().any(|id| id == self.deps.shared.member_id) {
                 self.stop_removed(ctx);

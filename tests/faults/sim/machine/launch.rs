@@ -298,6 +298,9 @@ async fn end(
         Reason::Failed { part, error } if !checks.exit.is_damaged() => {
             Event::Ended(StartError::Failed(format!("{part} failed: {error}")))
         }
+        Reason::NoRoomForSnapshot => {
+            Event::Ended(StartError::Failed("no room for a snapshot".to_owned()))
+        }
         _ => {
             events.borrow_mut().push(Event::Found(record()));
             checks.member.withdraw().await;

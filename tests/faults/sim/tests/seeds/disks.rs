@@ -267,7 +267,7 @@ fn the_last_quorum_stops_writes_before_one_of_its_disks_is_full() {
 }
 
 #[test]
-fn the_leader_lifts_the_disk_alarm_of_a_member_that_is_down() {
+fn the_disk_alarm_of_a_member_that_is_down_is_lifted() {
     operate_three(async |operator| {
         lead(operator, 0).await;
         [1, 2].into_iter().for_each(|at| set_free(&operator.world, at, SHORT));
