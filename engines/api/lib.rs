@@ -230,6 +230,14 @@ pub trait Engine: Send + Sync + 'static {
         self.size_in_use()
     }
 
+    /// Estimates the free disk space that a [`reclaim`](Engine::reclaim) needs to make progress, if
+    /// that can be less than a copy of all live rows. Like the size of such a copy, it does not
+    /// include the space that a reclaim leaves to commits. A reclaim checks for itself, so it may
+    /// succeed with less or be refused with more. This is cheap enough to call once a second.
+    fn reclaim_room(&self) -> Option<u64> {
+        None
+    }
+
     /// Whether commits reuse the space that a [`reclaim`](Engine::reclaim) would free before they
     /// grow the files.
     fn reuses_free_space(&self) -> bool {

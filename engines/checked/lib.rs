@@ -236,6 +236,10 @@ impl Engine for Checked {
         self.inner.size_after_reclaim()
     }
 
+    fn reclaim_room(&self) -> Option<u64> {
+        self.inner.reclaim_room()
+    }
+
     fn reuses_free_space(&self) -> bool {
         self.inner.reuses_free_space()
     }

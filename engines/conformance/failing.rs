@@ -86,6 +86,10 @@ impl<E: Engine> Engine for Failing<E> {
         self.inner.size_after_reclaim()
     }
 
+    fn reclaim_room(&self) -> Option<u64> {
+        self.inner.reclaim_room()
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.check()?;
         self.inner.reclaim()

@@ -93,6 +93,10 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         both("size_after_reclaim", self.first.size_after_reclaim(), second).map(|(size, _)| size)
     }
 
+    fn reclaim_room(&self) -> Option<u64> {
+        self.first.reclaim_room()
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         reclaimed(self.first.reclaim(), self.second.reclaim())
     }

@@ -126,6 +126,10 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.size_after_reclaim())
     }
 
+    fn reclaim_room(&self) -> Option<u64> {
+        self.call(|engine| engine.reclaim_room())
+    }
+
     fn reuses_free_space(&self) -> bool {
         self.call(|engine| engine.reuses_free_space())
     }
