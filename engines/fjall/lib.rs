@@ -30,6 +30,9 @@
 //! and the next commit reports a flush error with its cause. A commit stalls while two sealed
 //! generations are unflushed, or when compaction has fallen far behind. Large values are stored
 //! with their keys, not in separate blob files.
+//!
+//! A compaction that the disk has no room for is put off until commits would stall without it. A
+//! reclaim copies all live rows at once if they fit, and otherwise works one table at a time.
 
 #![forbid(unsafe_code)]
 
@@ -38,6 +41,7 @@ mod journal;
 mod mark;
 mod scrub;
 mod space;
+mod steps;
 mod store;
 
 use std::io;
@@ -100,7 +104,8 @@ pub const ABOUT: About = About {
     value_bytes_max: Some(VALUE_BYTES_MAX),
     memory: "blocks read, up to cache-bytes; what was written last, up to three times memtable-bytes; \
              indexes of the tables",
-    files: "journals and tables, each written once; up to twice the data during reclaim",
+    files: "journals and tables, each written once; up to twice the data during reclaim, or \
+            less in steps if the disk has no room for that",
     options: &[
         OptionSpec {
             name: CACHE_BYTES,
@@ -422,6 +427,11 @@ impl Engine for Fjall {
         const FIXED_BYTES: u64 = 128 << 10;
         let live = self.size_in_use()?;
         Ok((live + live / 32 + FIXED_BYTES).min(self.size()?))
+    }
+
+    /// A reclaim can work in steps, each of which copies the live rows of one table or of level 0.
+    fn reclaim_room(&self) -> Option<u64> {
+        Some(steps::room(&self.shared, self.size_in_use().ok()?))
     }
 
     /// An LSM tree always writes new files, and even needs extra space to compact the old ones.

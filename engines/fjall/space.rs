@@ -3,7 +3,8 @@
 //! A reclaim flushes the memtables and compacts each tree into its last level, which drops
 //! overwritten and deleted rows. Then it frees the part of the journal that predates the reclaim.
 //! Commits continue and fill new memtables, which are flushed as usual. Only background compaction
-//! waits, so commits stall if too many tables accumulate meanwhile.
+//! waits, so commits stall if too many tables accumulate meanwhile. If the disk has no room for a
+//! copy of all live rows, the reclaim works in [steps](crate::steps) instead.
 //!
 //! fjall keeps the old tables until no snapshot can need them, but checks this only on certain
 //! events, which [`let_go`] triggers. Rows that an older view needs stay until the view is closed
@@ -18,10 +19,12 @@ use std::time::{Duration, Instant};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Reclaimed};
 use engine_shared::files::{LOST_FOUND, failed, free_bytes};
+use engine_shared::reclaim::reserve;
 use fjall::{AbstractTree, PersistMode};
 
 use crate::journal::{self, FILL_BYTES_MIN};
 use crate::mark::Fill;
+use crate::steps::Steps;
 use crate::store::Shared;
 use crate::{FJALL, Fjall, TREES};
 
@@ -71,8 +74,15 @@ pub(crate) fn size(shared: &Shared) -> Result<u64, EngineError> {
     Ok(bytes)
 }
 
+/// Returns the disk usage of the journals.
+pub(crate) fn journal_bytes(shared: &Shared) -> Result<u64, EngineError> {
+    occupied_in(&shared.dir.join(FJALL), &mut Vec::new())
+}
+
 /// Updates the cached disk usage of the tables. Call this whenever it may have changed.
 pub(crate) fn measure(shared: &Shared) {
+    #[cfg(test)]
+    shared.disk.note_peak(&shared.dir);
     // The size is only an estimate, so on an error the previous value is kept.
     if let Ok(bytes) = occupied(&shared.dir.join(FJALL).join(TREES)) {
         shared.tables_bytes.store(bytes, Ordering::Relaxed);
@@ -83,33 +93,76 @@ pub(crate) fn reclaim(engine: &Fjall) -> Result<Reclaimed, EngineError> {
     let shared = &*engine.shared;
     let _running = shared.reclaiming.begin();
     shared.poison.check()?;
-    check_space(engine, free_bytes(&shared.dir))?;
     let before = occupied(&shared.dir)?;
+    let result = match free(shared) {
+        Some(free) if !copy_fits(engine, free)? => Steps::reclaim(engine, free),
+        _ => reclaim_at_once(engine),
+    };
+    // Steps may have freed space before one of them was refused.
+    measure(shared);
+    result?;
+    Ok(Reclaimed { before, after: occupied(&shared.dir)? })
+}
+
+fn reclaim_at_once(engine: &Fjall) -> Result<(), EngineError> {
+    let shared = &*engine.shared;
     // Note where the journal ends before sealing the memtables. Flushing them then writes all rows
     // up to that offset to tables, so that this prefix of the journal can be freed.
     let fill = beginning(&shared.dir)?;
-    step(engine)?;
-    shared.wait_until_flushed()?;
+    flush(engine)?;
     for keyspace in shared.trees() {
         shared.reclaiming.check()?;
         keyspace.major_compact().map_err(|error| shared.convert("compact tables in", error))?;
     }
     let_go(engine)?;
-    if let Some(fill) = fill {
-        give_back(engine, fill)?;
-    }
-    measure(shared);
-    Ok(Reclaimed { before, after: occupied(&shared.dir)? })
+    fill.map_or(Ok(()), |fill| give_back(engine, fill))
 }
 
-/// Refuses a reclaim that would fill the disk, which has `free` bytes left. The compacted tables
-/// need about as much space as the live rows.
-pub(crate) fn check_space(engine: &Fjall, free: Option<u64>) -> Result<(), EngineError> {
-    let live = engine.size_in_use()?;
-    match free {
-        Some(free) => engine_shared::reclaim::check_space(&engine.shared.dir, free, live),
-        None => Ok(()),
+/// Returns the free bytes of the engine's disk, if they are known.
+pub(crate) fn free(shared: &Shared) -> Option<u64> {
+    #[cfg(test)]
+    if let Some(free) = shared.disk.free(&shared.dir) {
+        return Some(free);
     }
+    free_bytes(&shared.dir)
+}
+
+/// Whether `free` bytes have room for flushing the memtables and then copying all live rows.
+fn copy_fits(engine: &Fjall, free: u64) -> Result<bool, EngineError> {
+    #[cfg(test)]
+    if engine.shared.disk.forces_steps() {
+        return Ok(false);
+    }
+    let unsealed = engine.writer.lock().unsealed;
+    Ok(engine.size_in_use()? + unsealed <= free - reserve(free))
+}
+
+/// Writes all rows so far to tables.
+pub(crate) fn flush(engine: &Fjall) -> Result<(), EngineError> {
+    step(engine)?;
+    engine.shared.wait_until_flushed()
+}
+
+/// Has fjall forget what only the views that are open now can need, and returns whether they were
+/// closed in time. Unlike [`let_go`], this seals no memtables, and so adds no tables.
+pub(crate) fn outlast_views(engine: &Fjall) -> Result<bool, EngineError> {
+    let shared = &*engine.shared;
+    let now = shared.db.supervisor.snapshot_tracker.get();
+    for pause in LET_GO_AFTER {
+        shared.reclaiming.wait_until(Instant::now() + pause)?;
+        let mut writer = engine.writer.lock();
+        shared.poison.check()?;
+        engine
+            .write(&mut writer, &Batch::default(), Durability::Durable)
+            .map_err(|error| shared.stop_after(error))?;
+        drop(writer);
+        shared.schedule_flush();
+        shared.wait_until_flushed()?;
+        if shared.gc_watermark() >= now {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// Durably commits an empty batch, seals the memtables and schedules their flush. The batch
@@ -128,8 +181,7 @@ fn let_go(engine: &Fjall) -> Result<(), EngineError> {
     let shared = &*engine.shared;
     for pause in LET_GO_AFTER {
         shared.reclaiming.wait_until(Instant::now() + pause)?;
-        step(engine)?;
-        shared.wait_until_flushed()?;
+        flush(engine)?;
         if shared.tables.iter().all(|keyspace| keyspace.tree.version_free_list_len() == 0) {
             break;
         }
@@ -139,7 +191,7 @@ fn let_go(engine: &Fjall) -> Result<(), EngineError> {
 
 /// Returns the range written so far in the newest journal, or `None` if it is too short to be worth
 /// freeing.
-fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
+pub(crate) fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
     let path = dir.join(FJALL);
     let Some((id, journal)) = journal::list(&path)?.pop() else {
         return Ok(None);
@@ -156,7 +208,7 @@ fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
 /// Frees a journal prefix whose rows have been flushed to tables, by overwriting it with sparse
 /// filler batches. Records the range in the mark file first, so that recovery can finish the
 /// overwrite after a crash.
-fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
+pub(crate) fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
     let shared = &*engine.shared;
     let note = |fill| shared.mark.lock().fill(fill).map_err(|error| shared.stop_after(error));
     // The journal's tail must be durable before its prefix is overwritten.

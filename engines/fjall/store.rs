@@ -3,6 +3,7 @@
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
@@ -20,6 +21,7 @@ use crate::damage;
 use crate::journal;
 use crate::mark::MarkFile;
 use crate::space;
+use crate::steps;
 use crate::{
     CACHE_BYTES, COMPRESSION, DAMAGED, DAMAGED_NEW, FJALL, MARK, MetaRow, NEW, OWN, OWN_BATCH,
     OWN_COMPRESSION, OWN_ID, TREES,
@@ -48,6 +50,11 @@ pub(crate) struct Shared {
     /// The size of the tables when it was last measured.
     pub(crate) tables_bytes: AtomicU64,
     pub(crate) reclaiming: ReclaimLock,
+    /// Held while tables are chosen and merged, so that a step of a reclaim and the compaction
+    /// thread count neither on the same tables nor on the same free space.
+    pub(crate) compacting: Mutex<()>,
+    #[cfg(test)]
+    pub(crate) disk: crate::tests::Disk,
     pub(crate) poison: Poison,
     work: Mutex<Work>,
     /// Signalled when there is work, or the engine is closing.
@@ -112,7 +119,7 @@ impl Shared {
         failed("write tables in", &self.dir, source)
     }
 
-    fn gc_watermark(&self) -> u64 {
+    pub(crate) fn gc_watermark(&self) -> u64 {
         self.db.supervisor.snapshot_tracker.get_seqno_safe_to_gc()
     }
 
@@ -122,6 +129,11 @@ impl Shared {
         for keyspace in &self.tables {
             keyspace.tree.rotate_memtable();
         }
+        self.schedule_flush();
+    }
+
+    /// Has the flush thread write what is sealed, and then make fjall clean up.
+    pub(crate) fn schedule_flush(&self) {
         let mut work = self.work.lock();
         work.sealed += 1;
         drop(work);
@@ -279,6 +291,14 @@ impl Shared {
                 if self.work.lock().stop {
                     return Ok(());
                 }
+                let _alone = self.compacting.lock();
+                // A compaction that fills the disk stops the engine, and with it the reclaim that
+                // could make room. So it is only risked once commits wait for it.
+                if keyspace.tree.l0_run_count() < FIRST_LEVEL_RUNS_MAX
+                    && !steps::compaction_fits(self, keyspace)?
+                {
+                    break;
+                }
                 let before = keyspace.tree.current_version().id();
                 let strategy = keyspace.config.compaction_strategy.clone();
                 let compacted = keyspace.tree.compact(strategy, self.gc_watermark());
@@ -341,6 +361,7 @@ fn database(path: &Path, cache_bytes: u64) -> Result<Database, EngineError> {
         // journals grow.
         .max_journaling_size(u64::MAX)
         .worker_threads(1)
+        .with_compaction_filter_factories(Arc::new(|_| Some(Arc::new(steps::Filters))))
         .open()
         .map_err(|error| damage::locate(path, convert("open", path, error)))
 }
@@ -430,6 +451,9 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
         mark: Mutex::new(mark),
         tables_bytes: AtomicU64::new(space::occupied(&path.join(TREES))?),
         reclaiming: ReclaimLock::default(),
+        compacting: Mutex::default(),
+        #[cfg(test)]
+        disk: crate::tests::Disk::default(),
         poison: Poison::default(),
         work: Mutex::default(),
         work_there: Condvar::new(),

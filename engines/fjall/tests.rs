@@ -12,6 +12,10 @@ use super::*;
 use crate::journal::Scan;
 use crate::mark::{Fill, MarkFile};
 
+mod steps;
+
+pub(crate) use steps::Disk;
+
 mod conformance {
     engine_conformance::suite!(|dir: &std::path::Path| crate::tests::open(dir),
         buffered_survives_drop: true);
@@ -733,11 +737,11 @@ fn a_reclaim_leaves_space_for_commits() {
     let mut batch = Batch::default();
     (0..8).for_each(|n| batch.put(Table::Key, vec![n], vec![n; 1 << 20]));
     engine.commit(&batch, Durability::Durable).unwrap();
-    let check = |mib: u64| crate::space::check_space(&engine, Some(mib << 20));
-    let error = check(12).unwrap_err().to_string();
-    assert!(error.contains("the disk has 12 MiB left, which writes need"), "{error}");
-    check(20).unwrap();
-    crate::space::check_space(&engine, None).unwrap();
+    engine.shared.disk.leave(dir.path(), 12 << 20);
+    let error = engine.reclaim().unwrap_err().to_string();
+    assert!(error.contains("MiB left, which writes need"), "{error}");
+    engine.shared.disk.leave(dir.path(), 20 << 20);
+    engine.reclaim().unwrap();
 }
 
 #[test]

@@ -105,11 +105,16 @@ pub fn reclaim_rate(options: &Options) -> u64 {
     options.number(RECLAIM_RATE.name) << 20
 }
 
+/// Returns how many of `free` bytes a reclaim must leave to commits.
+pub fn reserve(free: u64) -> u64 {
+    free.min(LOW_SPACE_BYTES) / 2
+}
+
 /// Fails if writing `left` more bytes would nearly fill the disk of `path`, which has `free` bytes
 /// available. Commits continue during a reclaim, and a commit that finds the disk full stops the
 /// member.
 pub fn check_space(path: &Path, free: u64, left: u64) -> Result<(), EngineError> {
-    if free.saturating_sub(left) >= free.min(LOW_SPACE_BYTES) / 2 {
+    if free.saturating_sub(left) >= reserve(free) {
         return Ok(());
     }
     let what = format!(
