@@ -18,7 +18,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use engine_api::{Batch, Durability, Engine, EngineError, Reclaimed};
-use engine_shared::files::{LOST_FOUND, failed, free_bytes};
+use engine_shared::files::{LOST_FOUND, failed, free_bytes, sync_dir};
 use engine_shared::reclaim::reserve;
 use fjall::{AbstractTree, PersistMode};
 
@@ -112,7 +112,9 @@ fn reclaim_at_once(engine: &Fjall) -> Result<(), EngineError> {
     flush(engine)?;
     for keyspace in shared.trees() {
         shared.reclaiming.check()?;
-        keyspace.major_compact().map_err(|error| shared.convert("compact tables in", error))?;
+        keyspace
+            .major_compact()
+            .map_err(|error| shared.failed_change("compact tables in", error))?;
     }
     let_go(engine)?;
     fill.map_or(Ok(()), |fill| give_back(engine, fill))
@@ -210,6 +212,13 @@ pub(crate) fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
 /// overwrite after a crash.
 pub(crate) fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
     let shared = &*engine.shared;
+    // A start replays an older journal too, and only this prefix may delete its rows again. fjall
+    // removes journals without syncing their directory.
+    let path = shared.dir.join(FJALL);
+    if journal::list(&path)?.first().is_some_and(|(oldest, _)| *oldest < fill.journal) {
+        return Ok(());
+    }
+    sync_dir(&path)?;
     let note = |fill| shared.mark.lock().fill(fill).map_err(|error| shared.stop_after(error));
     // The journal's tail must be durable before its prefix is overwritten.
     shared
@@ -218,6 +227,25 @@ pub(crate) fn give_back(engine: &Fjall, fill: Fill) -> Result<(), EngineError> {
         .map_err(|error| shared.stop_after(shared.convert("sync the journal in", error)))?;
     note(Some(fill))?;
     // After an error, the next startup completes the overwrite.
-    journal::fill(&shared.dir.join(FJALL), fill)?;
+    journal::fill(&path, fill)?;
     note(None)
+}
+
+#[cfg(test)]
+mod tests {
+    use engine_api::Options;
+
+    use super::*;
+
+    #[test]
+    fn a_journal_keeps_its_prefix_while_an_older_one_is_on_disk() {
+        let dir = tempfile::tempdir().unwrap();
+        let engine = Fjall::open(dir.path(), &Options::defaults(&crate::ABOUT)).unwrap();
+        let (older, path) = journal::list(&dir.path().join(FJALL)).unwrap().pop().unwrap();
+        let newer = path.with_file_name(format!("{}.jnl", older + 1));
+        let content = vec![7; 2 * FILL_BYTES_MIN as usize];
+        fs::write(&newer, &content).unwrap();
+        give_back(&engine, Fill { journal: older + 1, end: FILL_BYTES_MIN, number: 1 }).unwrap();
+        assert!(fs::read(&newer).unwrap() == content);
+    }
 }

@@ -394,7 +394,7 @@ impl<'a> Steps<'a> {
         #[cfg(test)]
         self.shared.disk.count_change()?;
         let compacted = keyspace.tree.compact(Arc::new(strategy), self.shared.gc_watermark());
-        compacted.map_err(|error| self.shared.convert("compact tables in", error.into()))
+        compacted.map_err(|error| self.shared.failed_change("compact tables in", error.into()))
     }
 
     /// Moves a level to an empty one, without writing any table.
@@ -498,7 +498,8 @@ impl<'a> Steps<'a> {
 
     /// Adds a table with one entry to level 0.
     fn lay(&self, keyspace: &Keyspace, bait: InternalValue) -> Result<TableId, EngineError> {
-        let unwritten = |error: lsm_tree::Error| self.shared.convert("write to", error.into());
+        let unwritten =
+            |error: lsm_tree::Error| self.shared.failed_change("write to", error.into());
         let tree = &keyspace.tree;
         let written = tree.flush_to_tables(std::iter::once(Ok(bait))).map_err(unwritten)?;
         let tables = written.map(|(tables, _)| tables).unwrap_or_default();

@@ -262,6 +262,18 @@ impl Shared {
         Ok(())
     }
 
+    /// Translates the error of a change of a tree, and stops the engine unless the disk is full.
+    /// The manifest on disk may be ahead of the one in memory, and the next change would truncate
+    /// it.
+    pub(crate) fn failed_change(&self, doing: &str, error: fjall::Error) -> EngineError {
+        match self.convert(doing, error) {
+            EngineError::Io { what, source } if source.kind() == io::ErrorKind::StorageFull => {
+                EngineError::Io { what, source }
+            }
+            error => self.stop_after(error),
+        }
+    }
+
     /// The compaction thread's loop. Compacts the trees after each flush.
     pub(crate) fn compact_when_flushed(&self) {
         loop {
