@@ -106,9 +106,29 @@ func (r *run) saveAndCopy() {
 
 func transfer(r *run) {
 	r.needDisk(4) // the leader's store, the snapshot on both sides, and the new member's store
-	m, k, backup := r.members[0], r.newKube(0), r.file("backup.db")
-	defer os.Remove(backup)
+	m, k := r.members[0], r.newKube(0)
 	k.fillPods()
+	if r.settings["backup"] > 0 {
+		backUpAndRestore(r, k, m)
+	}
+
+	// As a voter, the new member would stop all writes until it has the snapshot.
+	k.stepBesideWrites("join", func() {
+		leader := r.admin(0)
+		r.addMembers(1)
+		must(leader.MemberAddAsLearner(r.ctx, []string{r.members[1].peerURL}))
+		defer r.reportPeak(r.members[1].dir)()
+		r.start(r.members[1], "existing")
+		k.awaitLearner()
+	})
+	if m.isQuorate() && r.members[1].isQuorate() {
+		k.repair(r.members[1])
+	}
+}
+
+func backUpAndRestore(r *run, k *kube, m *member) {
+	backup := r.file("backup.db")
+	defer os.Remove(backup)
 	r.saveAndCopy()
 	k.stepBesideWrites("backup", func() {
 		from, to := must(r.admin(0).SnapshotWithVersion(r.ctx)).Snapshot, must(os.Create(backup))
@@ -128,20 +148,35 @@ func transfer(r *run) {
 	})
 	check(os.Remove(backup))
 	r.step("first start", func() { r.start(m, "new"); k.checkPods(0) })
-
 	k.reloadRevisions()
+}
 
-	// As a voter, the new member would stop all writes until it has the snapshot.
-	k.stepBesideWrites("join", func() {
-		leader := r.admin(0)
-		r.addMembers(1)
-		must(leader.MemberAddAsLearner(r.ctx, []string{r.members[1].peerURL}))
-		r.start(r.members[1], "existing")
-		k.awaitLearner()
+// reportPeak samples the disk space of the files below dir, until the returned function reports the most.
+func (r *run) reportPeak(dir string) (report func()) {
+	var peak int64
+	stop := r.background(func(window context.Context) {
+		for ; window.Err() == nil; time.Sleep(100 * time.Millisecond) {
+			peak = max(peak, diskBytes(dir))
+		}
 	})
-	if m.isQuorate() && r.members[1].isQuorate() {
-		k.repair(r.members[1])
+	return func() {
+		stop()
+		r.report("peak of its directory, MB", float64(max(peak, diskBytes(dir)))/1e6)
 	}
+}
+
+// diskBytes leaves out the files that vanish meanwhile, and counts one that is renamed only once.
+func diskBytes(dir string) (sum int64) {
+	seen := map[uint64]bool{}
+	_ = filepath.WalkDir(dir, func(path string, _ fs.DirEntry, _ error) error {
+		var found unix.Stat_t
+		if unix.Lstat(path, &found) == nil && !seen[found.Ino] {
+			seen[found.Ino] = true
+			sum += 512 * found.Blocks
+		}
+		return nil
+	})
+	return sum
 }
 
 // reloadRevisions forgets the writes that came after the backup, which would count as lost.
@@ -181,6 +216,7 @@ func (k *kube) repair(learner *member) {
 	}
 	k.syncDisk()
 	k.stepBesideWrites("repair", func() {
+		defer k.reportPeak(learner.dir)()
 		k.start(learner, "existing")
 		k.awaitLearner()
 	})
@@ -199,6 +235,9 @@ func (r *run) etcdutl() []string {
 func (k *kube) fillPods() {
 	k.step("fill", func() {
 		c, wanted, size := k.admin(0), k.settings["mb"]*1e6, 0
+		if bytes := k.settings["value"]; bytes > 0 {
+			k.pods.least, k.pods.most = bytes, bytes+1
+		}
 		// The reported size lags behind the writes, so the bytes of the values count too.
 		for mean := (k.pods.least + k.pods.most) / 2; size < wanted; {
 			first, txns := len(k.pods.revisions), 1+(wanted-size)/(3*mean*podsPerTxn)

@@ -26,7 +26,7 @@ const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
-var mayBeZero = []string{"mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads"}
+var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
@@ -48,7 +48,7 @@ var scenarios = []scenario{
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},
-	{"transfer", "mb=500,nodes=5000,percent=100", transfer, ""},
+	{"transfer", "mb=500,nodes=5000,percent=100,value=0,backup=1", transfer, ""},
 	{"churn", "rate=5000,keys=200000,bytes=400,retention=15,compact=1,warmup=4,seconds=45,n=200,conns=2", churn, ""},
 	{"outage-kill", outageDefaults + ",seconds=5,relay=0", killLeader, ""},
 	{"outage-freeze", outageDefaults + ",seconds=6", freezeLeader, ""},
