@@ -29,7 +29,8 @@ pub struct Sample {
     pub file: u64,
     pub used: u64,
     pub physical_quota: Option<u64>,
-    /// The disk space available for the defragmented copy, or `None` if that is unknown.
+    /// The disk space available for the defragmented copy, or `None` if that is unknown or the
+    /// engine needs no whole copy.
     pub copy_bytes_max: Option<u64>,
     pub is_disk_short: bool,
     /// Whether NOSPACE is raised, so that no traffic uses the free pages.

@@ -49,7 +49,7 @@ impl Member {
             file: shared.sizes().physical,
             used: now.engine.size_after_reclaim().ok()?,
             physical_quota: self.limits.quota.physical,
-            copy_bytes_max: shared.disk.copy_room(),
+            copy_bytes_max: shared.disk.copy_room().filter(|_| now.engine.reclaim_room().is_none()),
             is_disk_short: shared.disk.notice().is_short,
             are_writes_refused: now.alarms.any(pb::AlarmType::Nospace),
         })

@@ -147,6 +147,12 @@ async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
     if let Ok(claim) = member.shared.claim_space(Writer::Defragmentation, bytes).await {
         return Ok(claim);
     }
+    if engine.reclaim_room().is_some() {
+        // The engine takes steps that fit, and refuses by itself if none does.
+        let room = member.shared.disk.copy_room().unwrap_or(0);
+        let claimed = member.shared.claim_space(Writer::Defragmentation, room / 2).await;
+        return claimed.map_err(|left| status::no_room_to_defragment(room / 2, left));
+    }
     // An engine may count a page as used although deletes have left most of it empty.
     let packed = blocking(move || packed_bytes(&*engine)).await.map_err(|_| status::stopped())?;
     let bytes = bytes.min(packed.map_err(|error| member.engine_error(&error))?);
