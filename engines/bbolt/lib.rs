@@ -60,6 +60,7 @@ use failpoint::failpoint;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 pub use check::{CheckStats, PageSet};
+pub use checksums::received::PageSums;
 pub use opening::verify;
 
 use checksums::log::{self, ChecksumLog};

@@ -26,6 +26,20 @@ pub struct BuiltIn {
     /// The options that size caches and write buffers, each with its memory use as a percentage of
     /// the option's value.
     memory: &'static [(&'static str, u64)],
+    overhead: Overhead,
+}
+
+/// The disk space that a new engine takes besides its rows.
+#[derive(Clone, Copy, Debug)]
+pub struct Overhead {
+    /// Shorter rows are stored in pages, whose rest may stay empty. Longer ones have no padding.
+    pub paged_bytes_max: u64,
+    /// The most that a journal takes, or the step by which a file grows.
+    pub slack_bytes_max: u64,
+}
+
+impl Overhead {
+    pub const DEFAULT: Overhead = Overhead { paged_bytes_max: 0, slack_bytes_max: 8 << 20 };
 }
 
 /// The directory in which etcd keeps both its database and its snapshots.
@@ -43,6 +57,7 @@ static REDB: BuiltIn = BuiltIn {
     about: &engine_redb::ABOUT,
     memory: &[("cache-bytes", 150)],
     dir: Some("engine-redb"),
+    overhead: Overhead { paged_bytes_max: 2 << 10, ..Overhead::DEFAULT },
     open: |dir, options| checked(engine_redb::Redb::open(dir, options)?, dir),
 };
 
@@ -50,6 +65,7 @@ static MEMORY: BuiltIn = BuiltIn {
     about: &engine_memory::ABOUT,
     memory: &[],
     dir: None,
+    overhead: Overhead::DEFAULT,
     open: |_, _| Ok(Arc::new(engine_memory::Memory::new())),
 };
 
@@ -57,6 +73,7 @@ static LMDB: BuiltIn = BuiltIn {
     about: &engine_lmdb::ABOUT,
     memory: &[],
     dir: Some("engine-lmdb"),
+    overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
     open: |dir, options| checked(engine_lmdb::Lmdb::open(dir, options)?, dir),
 };
 
@@ -64,6 +81,7 @@ static FJALL: BuiltIn = BuiltIn {
     about: &engine_fjall::ABOUT,
     memory: &[("cache-bytes", 100), ("memtable-bytes", 300)],
     dir: Some("engine-fjall"),
+    overhead: Overhead { paged_bytes_max: 0, slack_bytes_max: 96 << 20 },
     open: |dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
 };
 
@@ -71,6 +89,7 @@ static BBOLT: BuiltIn = BuiltIn {
     about: &engine_bbolt::ABOUT,
     memory: &[("cache-bytes", 150)],
     dir: Some(SHARED),
+    overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
     open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
 
@@ -160,6 +179,11 @@ impl BuiltIn {
             .iter()
             .map(|&(name, percent)| options.number(name).saturating_mul(percent) / 100)
             .sum()
+    }
+
+    /// Returns what a new engine takes besides its rows, for estimates of its size.
+    pub fn overhead(&self) -> Overhead {
+        self.overhead
     }
 
     /// Opens the engine in a directory, which is created if it is missing. An engine without files

@@ -53,6 +53,12 @@ pub fn packed_row_bytes(bytes: u64) -> u64 {
     }
 }
 
+/// Returns the disk space of a row in a new engine that keeps the rows below `paged_bytes_max` in
+/// pages.
+pub fn loaded_row_bytes(bytes: u64, paged_bytes_max: u64) -> u64 {
+    if bytes < paged_bytes_max { packed_row_bytes(bytes) } else { bytes + 2 * ROW_BYTES }
+}
+
 /// Returns the most disk space that the tombstones of `keys` keys take, which have `bytes` in all.
 pub fn tombstone_bytes(keys: u64, bytes: u64) -> u64 {
     engine_bytes(keys, bytes + keys * TOMBSTONE_BYTES)

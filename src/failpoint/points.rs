@@ -6,7 +6,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use crate::terms::{Action, Terms};
 
 /// All failpoint names, sorted. A failpoint that etcd has in the same place uses etcd's name.
-pub const NAMES: [&str; 44] = [
+pub const NAMES: [&str; 49] = [
     "afterCommit",
     "afterStartDBTxn",
     "afterWritebackBuf",
@@ -49,6 +49,11 @@ pub const NAMES: [&str; 44] = [
     "raftBeforeSaveSnap",
     "raftBeforeWALSaveSnaphot",
     "raftDropHeartbeat",
+    "snapshotAfterWrite",
+    "snapshotBeforePublish",
+    "snapshotBeforeSend",
+    "snapshotBeforeStep",
+    "snapshotBetweenRenames",
     "walAfterSync",
     "walBeforeSync",
 ];

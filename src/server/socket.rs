@@ -7,6 +7,7 @@
 use std::any::Any;
 use std::io;
 use std::net::{IpAddr, SocketAddr};
+use std::os::fd::AsFd;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
@@ -15,7 +16,7 @@ use std::time::Duration;
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::CertificateInUse;
 use rustls::pki_types::CertificateDer;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::server::TlsStream;
 
@@ -104,6 +105,36 @@ pub struct PeekedSocket {
 pub enum Stream {
     Clear(PeekedSocket),
     Tls(Box<TlsStream<PeekedSocket>>),
+}
+
+impl Stream {
+    /// Waits for the first bytes, and returns up to `count` of them without consuming any. Returns
+    /// none for a unix socket.
+    pub async fn peek(&mut self, count: usize) -> io::Result<Vec<u8>> {
+        match self {
+            Stream::Tls(stream) => {
+                Ok(stream.fill_buf().await?.iter().copied().take(count).collect())
+            }
+            Stream::Clear(PeekedSocket { first, socket: Socket::Tcp(socket), .. }) => {
+                let mut bytes = vec![0; count];
+                let length = socket.peek(&mut bytes).await?;
+                Ok(first.iter().chain(&bytes[..length]).copied().take(count).collect())
+            }
+            Stream::Clear(_) => Ok(Vec::new()),
+        }
+    }
+
+    /// Registers the socket with the runtime of this thread, instead of the one that accepted it.
+    pub fn move_here(&mut self) -> io::Result<()> {
+        let PeekedSocket { socket, .. } = match self {
+            Stream::Clear(socket) => socket,
+            Stream::Tls(stream) => stream.get_mut().0,
+        };
+        if let Socket::Tcp(socket) = socket {
+            *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
+        }
+        Ok(())
+    }
 }
 
 /// Runs `$call` with the socket in `$self`, pinned, as `$io`.

@@ -23,6 +23,57 @@ const BUFFER_BYTES: usize = 64 << 10;
 /// A row visitor. It receives a key and its value, and returns whether to continue.
 pub type Visit<'v> = dyn FnMut(&[u8], &[u8]) -> ControlFlow<()> + 'v;
 
+/// Collects rows into the commits of a bulk load.
+pub struct Batches {
+    buffer: BytesMut,
+    batch: Batch,
+    bytes: u64,
+    /// The bytes in the commits since the last durable one.
+    buffered: u64,
+}
+
+impl Default for Batches {
+    fn default() -> Self {
+        let buffer = BytesMut::with_capacity(BUFFER_BYTES);
+        Batches { buffer, batch: Batch::default(), bytes: 0, buffered: 0 }
+    }
+}
+
+impl Batches {
+    /// Adds a row, unless it identifies the source engine's saved index files. Returns a commit
+    /// that is due.
+    pub fn add(&mut self, table: Table, key: &[u8], value: &[u8]) -> Option<(Batch, Durability)> {
+        if (table, key) == (Table::Meta, MARKS) {
+            return None;
+        }
+        self.bytes += (key.len() + value.len()) as u64;
+        let (key, value) = (self.copied(key), self.copied(value));
+        self.batch.put(table, key, value);
+        if self.batch.len() < COMMIT_OPERATIONS && self.bytes < COMMIT_BYTES {
+            return None;
+        }
+        self.buffered += std::mem::take(&mut self.bytes);
+        let mut durability = Durability::Buffered;
+        if self.buffered >= DURABLE_BYTES {
+            (durability, self.buffered) = (Durability::Durable, 0);
+        }
+        Some((std::mem::take(&mut self.batch), durability))
+    }
+
+    /// Returns the remaining rows, whose commit has to be durable.
+    pub fn finish(self) -> Batch {
+        self.batch
+    }
+
+    fn copied(&mut self, part: &[u8]) -> Bytes {
+        if part.len() > BUFFER_BYTES / 16 {
+            return Bytes::copy_from_slice(part);
+        }
+        self.buffer.extend_from_slice(part);
+        self.buffer.split().freeze()
+    }
+}
+
 /// Copies all tables, except for the row that identifies the source engine's saved index files.
 /// `scan` visits the rows of a table, and `commit` writes a batch of rows to the target engine. The
 /// last commit makes all rows durable.
@@ -33,41 +84,18 @@ pub fn fill<E>(
     scan: &mut dyn FnMut(Table, &mut Visit<'_>) -> Result<(), E>,
     commit: &mut dyn FnMut(Batch, Durability) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut buffer = BytesMut::with_capacity(BUFFER_BYTES);
-    let mut copied = |part: &[u8]| {
-        if part.len() > BUFFER_BYTES / 16 {
-            return Bytes::copy_from_slice(part);
-        }
-        buffer.extend_from_slice(part);
-        buffer.split().freeze()
-    };
-    let mut batch = Batch::default();
-    let (mut bytes, mut buffered) = (0, 0);
+    let mut batches = Batches::default();
     for table in Table::ALL {
         let mut committed = Ok(());
         scan(table, &mut |key, value| {
-            if (table, key) == (Table::Meta, MARKS) {
-                return ControlFlow::Continue(());
+            if let Some((batch, durability)) = batches.add(table, key, value) {
+                committed = commit(batch, durability);
             }
-            bytes += (key.len() + value.len()) as u64;
-            batch.put(table, copied(key), copied(value));
-            if batch.len() < COMMIT_OPERATIONS && bytes < COMMIT_BYTES {
-                return ControlFlow::Continue(());
-            }
-            buffered += std::mem::take(&mut bytes);
-            let durability = match buffered >= DURABLE_BYTES {
-                true => Durability::Durable,
-                false => Durability::Buffered,
-            };
-            if durability == Durability::Durable {
-                buffered = 0;
-            }
-            committed = commit(std::mem::take(&mut batch), durability);
             if committed.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
         })?;
         committed?;
     }
-    commit(batch, Durability::Durable)
+    commit(batches.finish(), Durability::Durable)
 }
 
 /// Returns the names of the buckets that etcd does not define. No engine has a table for them, so

@@ -1,7 +1,6 @@
 //! Tests the peer transport: between two instances on loopback, against a real etcd, and with
 //! invalid requests.
 
-use std::io::{Seek, Write};
 use std::net::SocketAddr;
 use std::ops::{self, ControlFlow};
 use std::pin::Pin;
@@ -13,7 +12,7 @@ use engine_api::{Batch, Durability, Engine, Table};
 use futures_util::StreamExt;
 use quorate_config::Url;
 use quorate_core::bbolt::{self, ExportTarget, Reader, write_tables};
-use quorate_core::cluster::membership::{MemberRecord, Membership};
+use quorate_core::cluster::membership::{MemberRecord, Membership, server_version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::raft::failover::Announcement;
 use quorate_core::raft::{MSG_APP, MSG_HEARTBEAT, MSG_PROP, MSG_SNAP};
@@ -22,7 +21,7 @@ use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::raftpb::{ConfState, Entry, Message as RaftMessage, Snapshot, SnapshotMetadata};
 use quorate_server::actors::peer_messages::{Members, Send};
-use quorate_server::actors::raft::{Link, SnapshotDone, Step, Unreachable};
+use quorate_server::actors::raft::{Link, SnapshotDone, Step, StepSnapshot, Unreachable};
 use quorate_server::api::listener::{self, BoundSocket, ListenerServices, Workers};
 use quorate_server::peer::client::Dialer;
 use quorate_server::peer::context::{Dependencies, Options, PeerContext, RaftHandle};
@@ -35,8 +34,9 @@ use quorate_server::socket::Security;
 use quorate_server::state::liveness::Liveness;
 use quorate_storage::disk::OsDisk;
 use quorate_storage::export::{ExportError, ExportedSnapshot};
+use quorate_storage::install::{Installer, OpenEngine};
+use quorate_storage::outgoing::{Database, Form};
 use quorate_storage::snap_dir::SnapDir;
-use quorate_storage::spool::SpoolFile;
 use quorate_telemetry::metrics::Metrics;
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -74,6 +74,19 @@ impl Handler<Step> for Raft {
     }
 }
 
+/// Raft refuses the snapshots of this term.
+const STALE_TERM: u64 = 7;
+
+impl Handler<StepSnapshot> for Raft {
+    type Result = bool;
+
+    fn handle(&mut self, StepSnapshot(message): StepSnapshot, _: &mut Self::Context) -> bool {
+        let is_needed = message.term != STALE_TERM;
+        self.0.send(Told::Step(vec![message])).ok();
+        is_needed
+    }
+}
+
 impl Handler<Link> for Raft {
     type Result = ();
 
@@ -101,7 +114,7 @@ impl Handler<SnapshotDone> for Raft {
 /// Makes snapshots with this as the database.
 struct Canned(Vec<u8>);
 
-/// The database that [`Canned`] gives with a wrong checksum.
+/// The database that [`Canned`] fails to read.
 const DAMAGED_ON_DISK: &[u8] = b"damaged on disk";
 
 /// The other fields of the snapshots from [`Canned`].
@@ -114,13 +127,11 @@ fn canned() -> Snapshot {
 impl Export for Canned {
     fn export(
         &self,
+        _: Form,
     ) -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + std::marker::Send>>
     {
-        let mut db = tempfile::tempfile().unwrap();
-        db.write_all(&self.0).unwrap();
-        db.rewind().unwrap();
-        let size = self.0.len() as u64;
-        let crc32c = crc32c::crc32c(&self.0) ^ u32::from(self.0 == DAMAGED_ON_DISK);
+        let size = self.0.len();
+        let file = Some(self.0.clone().into()).filter(|_| self.0 != DAMAGED_ON_DISK);
         // A real database comes as from etcd 3.8, without data.
         let is_real = bbolt::Reader::open(&self.0[..]).is_ok();
         let snapshot =
@@ -130,7 +141,7 @@ impl Export for Canned {
                 0 => Err(ExportError::Empty),
                 _ => Ok(ExportedSnapshot {
                     snapshot,
-                    db: SpoolFile { file: db, size, crc32c }.into(),
+                    db: Database::of_file(file.ok_or("damaged".to_owned())),
                     has_v2_keys: false,
                 }),
             }
@@ -208,6 +219,9 @@ impl Node {
         let liveness = Arc::<Liveness>::default();
         let dir = TempDir::new().unwrap();
         let metrics: &'static Metrics = Box::leak(Box::new(Metrics::new()));
+        let snaps = SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap();
+        let open: OpenEngine = Arc::new(|_| Ok(Arc::new(engine_memory::Memory::new())));
+        let installer = Installer::new(Arc::new(OsDisk), snaps, None, open, server_version());
         let links = Dependencies {
             cluster_id: members.cluster_id,
             local: id,
@@ -220,6 +234,7 @@ impl Node {
             raft: RaftHandle {
                 link: raft.clone().recipient(),
                 step: raft.clone().recipient(),
+                step_snapshot: raft.clone().recipient(),
                 unreachable: raft.clone().recipient(),
                 snapshot_done: raft.recipient(),
             },
@@ -227,10 +242,7 @@ impl Node {
             exit,
             metrics,
             ledger_keeper: None,
-            snapshots: Snapshots::new(
-                Box::new(Canned(database)),
-                SnapDir::open(Arc::new(OsDisk), dir.path()).unwrap(),
-            ),
+            snapshots: Snapshots::new(Box::new(Canned(database)), installer),
             members: Arc::new(members),
         };
         let net = PeerContext::new(links, options);
@@ -823,6 +835,19 @@ fn a_snapshot_arrives_with_its_database() {
         assert_eq!(a.metric("etcd_network_snapshot_send_inflights_total{To=\"2\"}"), 0.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_success{From=\"1\"}"), 1.0);
         assert_eq!(b.metric("etcd_network_snapshot_receive_inflights_total{From=\"1\"}"), 0.0);
+    });
+}
+
+#[test]
+fn the_data_of_a_snapshot_that_raft_refuses_is_discarded() {
+    run(async {
+        let ((a, url_a), (b, url_b)) = (listening(), listening());
+        let both = [(1, &*url_a), (2, &*url_b)];
+        let mut a = Node::with(a, membership(CLUSTER, 1, &both, &[]), OPTIONS, vec![7; 1000]);
+        let b = Node::start(b, membership(CLUSTER, 2, &both, &[]));
+        a.send(vec![RaftMessage { term: STALE_TERM, ..snapshot_message(1, 2) }]);
+        assert_eq!(a.told().await, Told::Snapshot(SnapshotDone { to: b.id, ok: true }));
+        assert_eq!(b.files(), [""; 0]);
     });
 }
 

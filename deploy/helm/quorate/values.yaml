@@ -150,7 +150,7 @@ persistence:
   # Empty: the default class of the cluster. "-": none.
   storageClass: ""
   accessModes: [ReadWriteOnce]
-  # Empty: 16Gi, enough for the default quota and a repair (docs/operations/setup.md, "Sizing"). Kubernetes refuses another size in an
+  # Empty: 16Gi, enough for the default quota, which needs 12Gi (docs/operations/setup.md, "Sizing"). Kubernetes refuses another size in an
   # upgrade, so a release keeps its size. `helm template`, and tools that use it, cannot look that up: for a release with
   # volumes of another size, write the size here.
   size: ""

@@ -5,6 +5,7 @@
 //! misplaced.
 
 pub(crate) mod log;
+pub(crate) mod received;
 
 use std::ops::Range;
 

@@ -114,9 +114,19 @@ impl StateMachine {
     /// Restores a replacement for this machine from `view`, keeping this member's identity and
     /// settings.
     pub fn replaced_by(&self, view: &dyn View) -> Result<RestoredMachine, EngineError> {
+        self.replaced_with(view, None)
+    }
+
+    /// Like [`StateMachine::replaced_by`], but uses `store` if that of `view` is known already.
+    pub fn replaced_with(
+        &self,
+        view: &dyn View,
+        store: Option<mvcc::restore::RestoredStore>,
+    ) -> Result<RestoredMachine, EngineError> {
+        let store = store.map_or_else(|| Store::restore(view), Ok)?;
         let Membership { cluster_id, local, learners_max, .. } = self.members;
         let blank = Membership::new(cluster_id, local, learners_max);
-        StateMachine::restore(view, blank, self.leases.ttl_min(), self.server)
+        StateMachine::with_store(view, store, blank, self.leases.ttl_min(), self.server)
     }
 }
 

@@ -10,13 +10,14 @@ use std::io::{self, Write};
 
 use sha2::{Digest, Sha256};
 
+pub mod head_last;
 mod reader;
 mod tables;
 mod writer;
 
 pub use engine_bbolt::format::{LONG_KEYS, PAGE_BYTES, PageDamage};
-pub use reader::{BboltError, Bucket, Reader};
-pub use tables::{ExportTarget, HEAD_BYTES, write_tables, write_tables_without_head};
+pub use reader::{BboltError, Bucket, Reader, SIZE_PREFIX_BYTES, size_by_prefix};
+pub use tables::{ExportTarget, with_tables, write_tables, write_tables_head_last};
 pub use writer::{BucketSource, Layout, PairVisitor, Pairs, WriteError, write_compact};
 
 /// A random-access source of bytes for a reader.

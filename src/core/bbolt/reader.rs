@@ -138,6 +138,11 @@ impl<R: ReadAt> Reader<R> {
         Ok(Reader { source, meta })
     }
 
+    /// The newer meta.
+    pub fn meta(&self) -> Meta {
+        self.meta
+    }
+
     /// The page size in bytes.
     pub fn page_bytes(&self) -> u32 {
         self.meta.page_bytes
@@ -426,6 +431,15 @@ fn is_above(key: &[u8], to: Bound<&[u8]>) -> bool {
         Bound::Excluded(to) => key >= to,
         Bound::Unbounded => false,
     }
+}
+
+/// The start of a file that [`size_by_prefix`] needs.
+pub const SIZE_PREFIX_BYTES: usize = HEADER_BYTES + META_BYTES;
+
+/// Returns the length of a snapshot's database from its first bytes. Both meta pages of a snapshot
+/// describe the same state.
+pub fn size_by_prefix(prefix: &[u8]) -> Option<u64> {
+    Meta::decode(prefix).map(|meta| meta.pages.saturating_mul(meta.page_bytes.into()))
 }
 
 /// Reads the meta page at byte offset `at`. Returns `None` if it is not valid.

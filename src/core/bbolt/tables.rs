@@ -7,10 +7,9 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use engine_api::{EngineError, Table, View};
 
-use super::writer::{FIXED_PAGES, Layout};
 use super::{
     BboltError, BucketSource, LONG_KEYS, PAGE_BYTES, PairVisitor, ReadAt, Reader, WriteError,
-    write_compact,
+    head_last, write_compact,
 };
 use crate::cluster::cluster_version::{CLUSTER_VERSION, outlives_restore};
 use crate::cluster::downgrade::{self, DOWNGRADE};
@@ -36,26 +35,26 @@ pub fn write_tables(
     whom: ExportTarget,
     out: &mut dyn Write,
 ) -> Result<u64, WriteError> {
-    let buckets = Table::ALL.map(|table| Bucket { view, table, whom });
-    let sources = buckets.each_ref().map(|bucket| bucket as &dyn BucketSource);
-    write_compact(out, &sources, PAGE_BYTES)
+    with_tables(view, whom, |buckets| write_compact(out, buckets, PAGE_BYTES))
 }
 
-/// The length of the file's first pages, whose content depends on all the other pages.
-pub const HEAD_BYTES: u64 = FIXED_PAGES * PAGE_BYTES as u64;
-
-/// Like [`write_tables`], but reads each row only once. It therefore returns the first
-/// [`HEAD_BYTES`] instead of writing them.
-pub fn write_tables_without_head(
+/// Like [`write_tables`], but reads each row only once, and writes a [`head_last`] stream.
+pub fn write_tables_head_last(
     view: &dyn View,
     whom: ExportTarget,
     out: &mut dyn Write,
-) -> Result<Vec<u8>, WriteError> {
+) -> Result<(), WriteError> {
+    with_tables(view, whom, |buckets| head_last::write(out, buckets))
+}
+
+/// Calls `write` with the buckets of the file of `view`.
+pub fn with_tables<T>(
+    view: &dyn View,
+    whom: ExportTarget,
+    write: impl FnOnce(&[&dyn BucketSource]) -> T,
+) -> T {
     let buckets = Table::ALL.map(|table| Bucket { view, table, whom });
-    let sources = buckets.each_ref().map(|bucket| bucket as &dyn BucketSource);
-    let layout = Layout::pass(Some(&mut *out), &sources, PAGE_BYTES)?;
-    out.flush()?;
-    Ok(layout.head())
+    write(&buckets.each_ref().map(|bucket| bucket as &dyn BucketSource))
 }
 
 /// One table as a bucket of the file.

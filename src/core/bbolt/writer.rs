@@ -2,8 +2,8 @@
 //!
 //! The meta pages come first, and hold the root's page number and the page count, so the writer
 //! makes two passes over the content: one to count, and one to write. Between the passes it keeps
-//! only these numbers. During a pass it keeps one leaf, and one branch for each level. A caller
-//! that can seek skips the first pass, and writes the meta pages last.
+//! only these numbers. During a pass it keeps one leaf, and one branch for each level. A
+//! [`head_last`](super::head_last) stream needs no first pass.
 
 use std::io::{self, Write};
 
@@ -102,21 +102,34 @@ pub struct Layout {
 impl Layout {
     /// Goes through `buckets` once and counts pages.
     pub fn plan(buckets: &[&dyn BucketSource], page_bytes: usize) -> Result<Self, WriteError> {
-        Layout::pass(None, buckets, page_bytes)
+        Layout::pass(None, buckets, page_bytes, &|_, _| Ok(()))
+    }
+
+    /// Like [`Layout::plan`], but also returns the CRC-32C of the file, which takes longer.
+    pub fn plan_with_crc32c(
+        buckets: &[&dyn BucketSource],
+        page_bytes: usize,
+    ) -> Result<(Self, u32), WriteError> {
+        let mut body = crc32c::Crc32cWriter::new(io::sink());
+        let layout = Layout::pass(Some(&mut body), buckets, page_bytes, &|_, _| Ok(()))?;
+        let head = layout.head();
+        let body_bytes = layout.bytes() as usize - head.len();
+        Ok((layout, crc32c::crc32c_combine(crc32c::crc32c(&head), body.crc32c(), body_bytes)))
     }
 
     /// Makes one pass over `buckets`. If `out` is given, writes all the pages that follow
-    /// [`Layout::head`].
+    /// [`Layout::head`], and calls `mark` before each bucket.
     pub(super) fn pass(
         out: Option<&mut dyn Write>,
         buckets: &[&dyn BucketSource],
         page_bytes: usize,
+        mark: &Mark,
     ) -> Result<Self, WriteError> {
         if !page_bytes.is_power_of_two() || !(1024..=65536).contains(&page_bytes) {
             return Err(WriteError::PageSize { bytes: page_bytes });
         }
         let mut pages = Pages { page_bytes, next: FIXED_PAGES, out };
-        let root = write_buckets(&mut pages, buckets)?;
+        let root = write_buckets(&mut pages, buckets, mark)?;
         Ok(Layout { page_bytes, root, pages: pages.next })
     }
 
@@ -136,7 +149,7 @@ impl Layout {
         buckets: &[&dyn BucketSource],
     ) -> Result<(), WriteError> {
         out.write_all(&self.head())?;
-        if Layout::pass(Some(&mut *out), buckets, self.page_bytes)? != *self {
+        if Layout::pass(Some(&mut *out), buckets, self.page_bytes, &|_, _| Ok(()))? != *self {
             return Err(WriteError::Changed);
         }
         out.flush()?;
@@ -159,10 +172,20 @@ impl Layout {
     }
 }
 
+/// Writes what precedes the pages of the bucket with this name.
+type Mark = dyn Fn(&mut dyn Write, &[u8]) -> io::Result<()>;
+
 /// Writes all pages but the fixed ones; returns the root's number.
-fn write_buckets(pages: &mut Pages<'_>, buckets: &[&dyn BucketSource]) -> Result<u64, WriteError> {
+fn write_buckets(
+    pages: &mut Pages<'_>,
+    buckets: &[&dyn BucketSource],
+    mark: &Mark,
+) -> Result<u64, WriteError> {
     let mut root = Tree::new("bucket");
     for bucket in buckets {
+        if let Some(out) = &mut pages.out {
+            mark(*out, bucket.name())?;
+        }
         let mut tree = Tree::new("key");
         bucket.pairs(&mut |key, value| tree.add(pages, 0, key, value))?;
         let value = tree.finish(pages)?;
@@ -180,15 +203,15 @@ struct Pages<'a> {
 
 impl Pages<'_> {
     fn add(&mut self, kind: u16, content: &[u8], count: usize) -> Result<u64, WriteError> {
-        self.add_sized(kind, Some(content), content.len(), count)
+        self.add_sized(kind, Some([content, &[]]), content.len(), count)
     }
 
-    /// Adds a page and returns its number. `content` follows the page header, and is `None` in the
-    /// counting pass.
+    /// Adds a page and returns its number. The parts of `content` follow the page header. It is
+    /// `None` in the counting pass.
     fn add_sized(
         &mut self,
         kind: u16,
-        content: Option<&[u8]>,
+        content: Option<[&[u8]; 2]>,
         content_bytes: usize,
         count: usize,
     ) -> Result<u64, WriteError> {
@@ -202,7 +225,7 @@ impl Pages<'_> {
             let mut header = [0; HEADER_BYTES];
             put_header(&mut header, id, kind, count, overflow);
             out.write_all(&header)?;
-            out.write_all(content)?;
+            content.iter().try_for_each(|part| out.write_all(part))?;
             let mut padding = pages * self.page_bytes - bytes;
             while padding > 0 {
                 let piece = padding.min(ZEROS.len());
@@ -305,7 +328,8 @@ impl Tree {
         let count = self.leaf.elements.len() as u16;
         put_header(&mut value[BUCKET_BYTES..], 0, LEAF, count, 0);
         if pages.out.is_some() {
-            value.extend_from_slice(&self.leaf.content());
+            value.extend_from_slice(&self.leaf.element_table());
+            value.extend_from_slice(&self.leaf.data);
         }
         value.resize(BUCKET_BYTES + image_bytes, 0);
         Ok(value)
@@ -327,9 +351,10 @@ impl Tree {
 
     fn flush_leaf(&mut self, pages: &mut Pages<'_>) -> Result<(), WriteError> {
         let leaf = &mut self.leaf;
-        let content = pages.out.is_some().then(|| leaf.content());
+        let elements = pages.out.is_some().then(|| leaf.element_table());
+        let content = elements.as_deref().map(|elements| [elements, &leaf.data]);
         let count = leaf.elements.len();
-        let id = pages.add_sized(LEAF, content.as_deref(), leaf.bytes, count)?;
+        let id = pages.add_sized(LEAF, content, leaf.bytes, count)?;
         let first_key = std::mem::take(&mut leaf.first_key);
         leaf.elements.clear();
         leaf.data.clear();
@@ -397,16 +422,15 @@ impl Leaf {
         bytes > empty && (empty <= held / 4 || held >= LEAF_PAGES_MAX * page_bytes)
     }
 
-    fn content(&self) -> Vec<u8> {
-        let mut content = Vec::with_capacity(self.bytes);
+    fn element_table(&self) -> Vec<u8> {
         let mut pos = self.elements.len() * ELEMENT_BYTES;
+        let mut content = Vec::with_capacity(pos);
         for (flags, key_bytes, value_bytes) in &self.elements {
             for number in [*flags, pos as u32, *key_bytes, *value_bytes] {
                 content.extend_from_slice(&number.to_le_bytes());
             }
             pos = pos - ELEMENT_BYTES + *key_bytes as usize + *value_bytes as usize;
         }
-        content.extend_from_slice(&self.data);
         content
     }
 }

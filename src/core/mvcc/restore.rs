@@ -93,8 +93,7 @@ impl Store {
         view: &dyn View,
         run_pipeline: PipelineRunner,
     ) -> Result<RestoredStore, EngineError> {
-        let mut reader = Reader { revision: 1, ..Reader::default() };
-        let mut entered = IndexLoader::new(Index::default());
+        let StoreBuilder { mut reader, mut entered } = StoreBuilder::default();
         read_all(view, Bound::Unbounded, &mut reader, &mut entered, run_pipeline)?;
         let compactions = Compactions::read(view)?;
         Ok(reader.done(entered.index, &compactions))
@@ -141,6 +140,43 @@ impl Store {
             while !trim.slice(&mut restored.store.now.index, SLICE, SLICE) {}
         }
         Ok(restored)
+    }
+}
+
+/// Builds a store from the rows of the key table as they arrive, so that nobody has to read them
+/// from the engine again.
+pub struct StoreBuilder {
+    reader: Reader,
+    entered: IndexLoader,
+}
+
+impl Default for StoreBuilder {
+    fn default() -> Self {
+        let reader = Reader { revision: 1, ..Reader::default() };
+        StoreBuilder { reader, entered: IndexLoader::new(Index::default()) }
+    }
+}
+
+impl StoreBuilder {
+    /// Adds the next row, in ascending order.
+    ///
+    /// # Errors
+    /// `Corrupt`, with the row's key, if a row is invalid.
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> Result<(), EngineError> {
+        self.reader.read(key, value)?;
+        match self.reader.part.is_full(self.reader.handed) {
+            true => self.entered.enter(self.reader.take_part()),
+            false => Ok(()),
+        }
+    }
+
+    /// Returns what [`Store::restore`] would. The key table of `view` must hold the added rows.
+    ///
+    /// # Errors
+    /// As [`Store::restore`].
+    pub fn finish(mut self, view: &dyn View) -> Result<RestoredStore, EngineError> {
+        self.entered.enter(self.reader.take_part())?;
+        Ok(self.reader.done(self.entered.index, &Compactions::read(view)?))
     }
 }
 

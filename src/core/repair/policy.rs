@@ -117,12 +117,11 @@ pub fn copy_bytes(live_bytes: u64) -> u64 {
     live_bytes.saturating_add(live_bytes / 4).saturating_add(8 << 20)
 }
 
-/// The disk space for a repair: the copy, the engine that is built from it, and the first segment
-/// of a new WAL.
-pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64) -> u64 {
+/// The disk space for a repair: the new engine, the donor's file if that has to be `converted`, and
+/// the first segment of a new WAL.
+pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64, converted: bool) -> u64 {
     let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { segment_bytes };
-    // An engine may round each value up to a power of two.
-    copy_bytes(live_bytes).saturating_add(live_bytes.saturating_mul(2)).saturating_add(wal)
+    copy_bytes(live_bytes).saturating_mul(1 + u64::from(converted)).saturating_add(wal)
 }
 
 #[cfg(test)]

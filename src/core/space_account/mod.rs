@@ -34,7 +34,10 @@ pub enum Writer {
     Tombstones,
     SavedIndex,
     Defragmentation,
+    /// A snapshot for another member, a client or the backup.
     Snapshot,
+    /// A snapshot from the leader. Like a defragmentation, it frees the old engine in the end.
+    ReceivedSnapshot,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -97,6 +100,8 @@ pub struct Judgement {
     pub quorum_delete_room: Option<DeleteRoom>,
     /// The largest copy that a defragmentation may make, if the disk is measured.
     pub copy_room: Option<u64>,
+    /// The largest snapshot that may be received.
+    pub snapshot_room: Option<u64>,
     pub drops: Drops,
     /// The claims whose writers have to stop.
     pub revoked: Vec<u64>,
@@ -196,6 +201,10 @@ impl SpaceAccount {
                 let kept = reserve.on(usage.data);
                 (Some(self.unclaimed(usage).saturating_sub(kept + usage.leased)), kept / 2)
             }
+            (Writer::ReceivedSnapshot, Some(usage)) => {
+                drops.index_file = usage.index_file > 0 && bytes > self.copy_room(usage);
+                (Some(self.snapshot_room(usage)), reserve.on(usage.data) / 8)
+            }
             (Writer::Defragmentation, Some(mut usage)) => {
                 if bytes > self.copy_room(usage) {
                     drops = self.drops_for_copy(usage);
@@ -252,6 +261,12 @@ impl SpaceAccount {
         free - free.min(self.settings.reserve.on(usage.data).max(DEFRAGMENT_KEEPS)) / 2
     }
 
+    /// A member that waits for a snapshot writes nothing else, so it may use most of its reserve.
+    fn snapshot_room(&self, usage: Usage) -> u64 {
+        let all = without(usage, Drops { index_file: true, reserve_file: true });
+        self.unclaimed(all).saturating_sub(self.settings.reserve.on(usage.data) / 4)
+    }
+
     /// The reserve file gives way to a defragmentation only if that is a way out of a shortage.
     fn drops_for_copy(&self, usage: Usage) -> Drops {
         Drops {
@@ -297,15 +312,20 @@ impl SpaceAccount {
         let mut drops = Drops::default();
         let (mut is_short, mut is_half_spent) = (facts.is_waiting, facts.is_waiting);
         if let Some(usage) = self.usage {
+            // Any earlier, the reserve file would have room to be made again.
+            let is_for_snapshot = usage.reserve_file > 0
+                && usage.data.free < reserve.on(usage.data)
+                && self.open_claims().any(|it| it.writer == Writer::ReceivedSnapshot);
             let usage = usage.with_freed(self.copied(usage));
             let lacks = |usage| reserve.is_short(usage, self.is_short);
             // If only the WAL lacks room, the reserve file would keep writes out for nothing.
             let has_pages = usage.pages.for_small_rows() >= reserve.on(usage.data);
-            drops.reserve_file =
-                lacks(usage) && has_pages && !lacks(usage.with_freed(usage.reserve_file));
+            drops.reserve_file = is_for_snapshot
+                || (lacks(usage) && has_pages && !lacks(usage.with_freed(usage.reserve_file)));
             drops.index_file = usage.index_file > 0 && reserve.is_low(usage.data, false);
             // A reserve file that has made room for a copy does not end a shortage.
-            let is_copying = self.open_claims().any(|it| it.writer == Writer::Defragmentation);
+            let is_copying = (self.open_claims())
+                .any(|it| matches!(it.writer, Writer::Defragmentation | Writer::ReceivedSnapshot));
             let usage = without(usage, drops);
             is_short |= (self.is_short && is_copying) || lacks(usage);
             is_half_spent |= Reserve(reserve.floor(usage.data)).is_short(usage, false);
@@ -338,6 +358,7 @@ impl SpaceAccount {
             quorum_delete_room: self.quorum_delete_room(facts),
             copy_room: (self.usage.filter(|_| self.settings.has_engine_files))
                 .map(|it| self.copy_room(without(it, self.drops_for_copy(it)))),
+            snapshot_room: self.usage.map(|usage| self.snapshot_room(usage)),
             drops,
             revoked: self.claims.iter().filter(|it| is_revoked(it.1)).map(|it| *it.0).collect(),
         }

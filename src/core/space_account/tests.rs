@@ -149,6 +149,19 @@ fn a_defragmentation_is_refused_at_once_or_raises_no_alarm() {
 }
 
 #[test]
+fn a_received_snapshot_gets_the_reserve_file_and_raises_no_alarm() {
+    let mut member = Member::of(1);
+    assert_eq!(member.measure(usage(300)).snapshot_room, Some(316 * MIB));
+    assert_eq!(member.claim(Writer::ReceivedSnapshot, 317), Err(316));
+    let grant = member.claim(Writer::ReceivedSnapshot, 316).unwrap();
+    assert!(!member.measure(usage(100)).drops.reserve_file);
+    assert!(member.measure(usage(60)).drops.reserve_file);
+    let last = member.measure(Usage { reserve_file: 0, ..usage(16) });
+    assert!(!last.is_short && last.revoked.is_empty());
+    assert_eq!(member.measure(Usage { reserve_file: 0, ..usage(7) }).revoked, [grant.claim]);
+}
+
+#[test]
 fn no_copy_takes_the_last_inodes() {
     let mut member = Member::of(1);
     let data = Space { inodes: Some(3), ..usage(500).data };

@@ -23,14 +23,13 @@ use quorate_server::peer::context::{self, PeerContext, RaftHandle};
 use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::peer::network::Network;
 use quorate_server::peer::raft_routes::PeerHandler;
-use quorate_server::peer::snapshot::{FromEngine, Snapshots};
+use quorate_server::peer::snapshot::{self, Snapshots};
 use quorate_server::peer::v2_api_support::Agreement;
 use quorate_server::repair::donor::{self, Donor};
 use quorate_server::runtime::exit::Exit;
-use quorate_server::runtime::spawn::{Arbiters, Mailbox, task};
+use quorate_server::runtime::spawn::{Arbiters, Aside, Mailbox, task};
 use quorate_server::state::shared::Shared;
 use quorate_storage::disk::PinnedDisk;
-use quorate_storage::snap_dir::SnapDir;
 use quorate_telemetry::metrics::Metrics;
 
 use super::error::StartError;
@@ -58,9 +57,10 @@ pub(super) fn launch(
     process.restart.member_runs(exit.clone());
     let log_end = Index(found.recovered.last_index);
     let remotes = std::mem::take(&mut found.remotes);
-    let snapshots = member_storage.snapshots.clone();
+    let installer = member_storage.installer.clone();
     let mut arbiters = Arbiters::default();
     let raft_thread = arbiters.start("raft");
+    let transfer_thread = arbiters.start("transfer");
     let network = Mailbox::<Network>::new(peer_messages::MAILBOX);
     let ledger_keeper = LedgerKeeper::open(
         config,
@@ -101,10 +101,18 @@ pub(super) fn launch(
     };
     assembly::start_limits(config, limits, process.disk.clone(), &checks, &mut arbiters);
     let agreement = Agreement::new(access.member.clone(), dialer.clone());
+    let aside = Aside(Some(transfer_thread.clone()));
+    let snapshots = Snapshots::of_member(&shared, actors.applier.clone(), installer, aside.clone());
     let deps = peer_deps(config, &shared, &actors, exit, dialer, snapshots, ledger_keeper.clone());
     let peer_handler = connect_peers(config, deps, network, remotes, &raft_thread);
     let net = peer_handler.net.clone();
-    task(assembly::check_founder(config, process.disk.clone(), initial_member, net, &checks));
+    task(assembly::check_founder(
+        config,
+        process.disk.clone(),
+        initial_member,
+        net.clone(),
+        &checks,
+    ));
 
     let offer = PortServices {
         config,
@@ -117,6 +125,7 @@ pub(super) fn launch(
             actors: actors.clone(),
             dialer: process.dialer.clone(),
             dir: config.member.snap_dir(),
+            thread: aside,
         }),
         agreement: config.listen.v2.then(|| Arc::new(agreement)),
     };
@@ -127,7 +136,8 @@ pub(super) fn launch(
     let client_ports = listeners(workers.within(access.member.scheduler()));
     // The peer port runs on the same thread as raft and the peer actors, so that peer messages
     // never cross threads.
-    let peer_ports = listeners(Workers::new(vec![raft_thread], ports::peer_connections_max()?));
+    let workers = Workers::new(vec![raft_thread], ports::peer_connections_max()?);
+    let peer_ports = listeners(workers.with_bulk_thread(transfer_thread, snapshot::REQUESTS));
     let member = access.member.clone();
     Ok(Daemon {
         process,
@@ -144,6 +154,7 @@ pub(super) fn launch(
         services,
         client_ports,
         peer_ports,
+        net,
         arbiters,
     })
 }
@@ -159,14 +170,9 @@ fn peer_deps(
     actors: &Actors,
     exit: Exit,
     dialer: Dialer,
-    snapshots: SnapDir,
+    snapshots: Snapshots,
     ledger_keeper: Arc<LedgerKeeper>,
 ) -> context::Dependencies {
-    let from_engine = FromEngine {
-        shared: shared.clone(),
-        applier: actors.applier.clone(),
-        snapshots: snapshots.clone(),
-    };
     context::Dependencies {
         cluster_id: shared.cluster_id,
         local: shared.member_id,
@@ -176,6 +182,7 @@ fn peer_deps(
         raft: RaftHandle {
             link: actors.raft.clone().recipient(),
             step: actors.raft.clone().recipient(),
+            step_snapshot: actors.raft.clone().recipient(),
             unreachable: actors.raft.clone().recipient(),
             snapshot_done: actors.raft.clone().recipient(),
         },
@@ -184,7 +191,7 @@ fn peer_deps(
         metrics: Metrics::global(),
         members: shared.published.load().members.clone(),
         ledger_keeper: Some(ledger_keeper),
-        snapshots: Snapshots::new(Box::new(from_engine), snapshots),
+        snapshots,
     }
 }
 

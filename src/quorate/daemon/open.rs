@@ -83,7 +83,8 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
         }
     };
 
-    let member_storage = member_storage(config, disk.clone(), &mut process.lock)?;
+    let mut member_storage = member_storage(config, disk.clone(), &mut process.lock)?;
+    member_storage.installer = member_storage.installer.with_arrivals(process.arrivals.clone());
     let mut found = assembly::recover_member(config, &member_storage, initial_log.as_ref())?;
     if found.machine.members.removed().any(|id| id == found.member_id) {
         return Err(StartError::Removed);

@@ -14,6 +14,7 @@ use quorate_server::actors::wal_writer::{Close, WalWriter};
 use quorate_server::api::listener::ListenerServices;
 use quorate_server::assembly;
 use quorate_server::member::{Actors, Member};
+use quorate_server::peer::context::PeerContext;
 use quorate_server::peer::ledger::LedgerKeeper;
 use quorate_server::runtime::exit::Reason;
 use quorate_server::runtime::spawn::{Arbiters, blocking, task};
@@ -65,6 +66,7 @@ pub(super) struct Daemon {
     pub(super) client_ports: Listeners,
     /// The peer ports, which stay open until the WAL is closed.
     pub(super) peer_ports: Listeners,
+    pub(super) net: Arc<PeerContext>,
     pub(super) arbiters: Arbiters,
 }
 
@@ -89,13 +91,7 @@ impl Daemon {
             self.actors.raft.clone(),
             self.process.config.raft.clone(),
         ));
-        if let Err(ended) = self.publish().await {
-            return match ended {
-                ExitReason::Failed => self.restart_if_it_helps(None).await,
-                ended => ended,
-            };
-        }
-        // Before this point, a signal terminates the process without a graceful shutdown.
+        // Before this point, a signal terminates the process directly.
         let mut signals = match StopSignals::install() {
             Ok(signals) => signals,
             Err(error) => {
@@ -103,6 +99,19 @@ impl Daemon {
                 return ExitReason::Failed;
             }
         };
+        let published = tokio::select! {
+            published = self.publish() => published,
+            signal = signals.next() => Err(ExitReason::Signal(signal)),
+        };
+        match published {
+            Ok(()) => {}
+            Err(ExitReason::Failed) => return self.restart_if_it_helps(signals).await,
+            Err(ended) => {
+                // A member that does not serve yet has nothing else to finish.
+                self.net.snapshots.close().await;
+                return ended;
+            }
+        }
         self.ledger_keeper.start(self.checks.dialer.clone()).await;
         self.member.sample_times().await;
         if let Some(log) = &self.process.audit {
@@ -127,7 +136,7 @@ impl Daemon {
             Some(error) = self.process.failed_listeners.recv() => listener_ended(&error),
         };
         match ended {
-            ExitReason::Failed => return self.restart_if_it_helps(Some(signals)).await,
+            ExitReason::Failed => return self.restart_if_it_helps(signals).await,
             // Requests that are waiting for raft would never get a response.
             ExitReason::Removed => self.actors.raft.do_send(DropWaiters),
             ExitReason::Signal(signal) => {
@@ -197,7 +206,7 @@ impl Daemon {
 
     /// Re-executes this program if the member has failed because of damage, or has to close its
     /// engine to make room for a snapshot. Returns only if the process should exit instead.
-    async fn restart_if_it_helps(&mut self, signals: Option<StopSignals>) -> ExitReason {
+    async fn restart_if_it_helps(&mut self, mut signals: StopSignals) -> ExitReason {
         if !self.shared.exit.is_damaged() {
             tokio::time::sleep(LATE_FINDING).await;
         }
@@ -218,9 +227,7 @@ impl Daemon {
         if worst != first {
             self.record(worst.clone()).await;
         }
-        if let Some(mut signals) = signals
-            && let Ok(signal) = tokio::time::timeout(Duration::ZERO, signals.next()).await
-        {
+        if let Ok(signal) = tokio::time::timeout(Duration::ZERO, signals.next()).await {
             return ExitReason::Signal(signal);
         }
         if let Some(log) = &self.process.audit {
@@ -252,6 +259,7 @@ impl Daemon {
         if let connections @ 1.. = self.client_ports.workers.connections() {
             tracing::warn!(connections, "client connections are still busy; closing them");
         }
+        self.net.snapshots.close().await;
         self.member.save_times().await;
         self.member.hand_over().await;
         if let Some(backup) = &self.backup

@@ -18,9 +18,12 @@ use quorate_server::peer::client::Dialer;
 use quorate_server::repair::{self, Repair};
 use quorate_server::state::shared;
 use quorate_server::{assembly, tls};
+use quorate_storage::disk::SharedDisk;
 use quorate_storage::disk::{OsDisk, PinnedDisk};
+use quorate_storage::install::Arrivals;
 use quorate_storage::lock::DataDirLock;
 use quorate_storage::repair::Marks;
+use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::wal;
 use quorate_telemetry::logging::with_causes;
 use quorate_telemetry::metrics::Metrics;
@@ -48,6 +51,8 @@ pub(super) struct Process {
     pub(super) tracer: Option<Tracer>,
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) restart: Arc<Restart>,
+    /// Carries the key index of a repair's copy to the start that follows.
+    pub(super) arrivals: Arrivals,
     /// Set from the first repair until the member is ready.
     pub(super) standby: Option<Standby>,
     pub(super) listener_failures: Failures,
@@ -141,6 +146,7 @@ impl Process {
             audit,
             restart,
             standby: None,
+            arrivals: Arrivals::default(),
             listener_failures,
             failed_listeners,
         })
@@ -159,7 +165,7 @@ impl Process {
         }
         // Release the lock on the database file, because the repair opens and moves that file.
         self.lock.release_db();
-        let repair = Repair::new(self.repair_deps(), finding);
+        let repair = Repair::new(self.repair_deps()?, finding);
         let workers = Workers::new(vec![Arbiter::current()], ports::peer_connections_max()?);
         let peers = Listeners::new(Arbiter::current(), workers, self.listener_failures.clone());
         for socket in self.sockets.iter().filter(|socket| socket.port == Port::Peer) {
@@ -181,18 +187,20 @@ impl Process {
         })
     }
 
-    fn repair_deps(&self) -> repair::Dependencies {
-        let config = &self.config;
-        repair::Dependencies {
+    fn repair_deps(&self) -> Result<repair::Dependencies, StartError> {
+        let (config, disk) = (&self.config, self.disk.clone() as SharedDisk);
+        let snapshots = SnapDir::at(disk.clone(), &config.member.snap_dir());
+        let installer = assembly::installer(config, &disk, &snapshots)?;
+        Ok(repair::Dependencies {
             config: config.clone(),
-            disk: self.disk.clone(),
-            home: config.storage.engine.home(&config.member.data_dir),
+            disk,
+            installer: installer.with_arrivals(self.arrivals.clone()),
             wal: open::wal_options(config),
             dialer: self.dialer.clone(),
             token: shared::random(),
             now: shared::system_time(),
             free_bytes: engine_shared::files::free_bytes,
-        }
+        })
     }
 }
 

@@ -425,8 +425,13 @@ pub fn checkpoint(id: i64, remaining_ttl: i64) -> Command {
 
 /// Exports a snapshot of `from`, and stores its database in `to` as if received from a peer.
 pub async fn transfer(from: &Rig, to: &SnapDir, dir: &Path) -> raftpb::Snapshot {
-    let exported =
-        crate::actors::applier::snapshot_export::export(&from.shared, &from.applier, dir).await;
+    let exported = crate::actors::applier::snapshot_export::export(
+        &from.shared,
+        &from.applier,
+        dir,
+        quorate_storage::outgoing::Form::File,
+    )
+    .await;
     let mut exported = exported.expect("an export");
     let index = exported.snapshot.metadata.as_ref().expect("metadata").index;
     let mut receiver = to.receive_db(index).expect("a file");

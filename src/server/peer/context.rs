@@ -26,7 +26,7 @@ use super::ledger::LedgerKeeper;
 use super::raft_routes::{member_id, text_of};
 use super::snapshot::Snapshots;
 use super::{announcement, headers, v2_api_support};
-use crate::actors::raft::{Link, SnapshotDone, Step, Unreachable};
+use crate::actors::raft::{Link, SnapshotDone, Step, StepSnapshot, Unreachable};
 use crate::runtime::exit::Exit;
 use crate::state::liveness::Liveness;
 
@@ -54,6 +54,7 @@ pub struct Options {
 #[derive(Clone)]
 pub struct RaftHandle {
     pub step: Recipient<Step>,
+    pub step_snapshot: Recipient<StepSnapshot>,
     pub link: Recipient<Link>,
     pub unreachable: Recipient<Unreachable>,
     pub snapshot_done: Recipient<SnapshotDone>,

@@ -102,7 +102,17 @@ impl Connection {
         url: &Url,
         path: &str,
     ) -> Result<(StatusCode, Bytes), PostError> {
-        let request = net.introduce(Request::get(path));
+        self.get_with(net, url, Request::get(path)).await
+    }
+
+    /// Like [`Connection::get`], for a request with headers of its own.
+    pub(super) async fn get_with(
+        &mut self,
+        net: &PeerContext,
+        url: &Url,
+        request: http::request::Builder,
+    ) -> Result<(StatusCode, Bytes), PostError> {
+        let request = net.introduce(request);
         let request = request.header(header::HOST, client::host_header(url)).body(Body::empty());
         let response = self.ask(request.expect("the headers of a member are valid")).await?;
         let status = response.status();
@@ -110,18 +120,18 @@ impl Connection {
         Ok((status, body.map(|body| body.to_bytes()).unwrap_or_default()))
     }
 
-    /// POSTs `body` and waits for the response, without a timeout.
+    /// Sends `request` with `body` and waits for the response, without a timeout.
     pub async fn post(
         &mut self,
         net: &PeerContext,
         to: MemberId,
         url: &Url,
-        path: &str,
+        request: http::request::Builder,
         content_type: &'static str,
         body: Body,
     ) -> Result<(), PostError> {
         let mut request = net
-            .introduce(Request::post(path))
+            .introduce(request)
             .header(header::HOST, client::host_header(url))
             .header(header::CONTENT_TYPE, content_type)
             .header("X-Raft-To", to.to_string())
@@ -201,7 +211,14 @@ async fn post(
         }
         let body = Body::from(body);
         connection
-            .post(&net, MemberId(message.to), &url, "/raft", "application/protobuf", body)
+            .post(
+                &net,
+                MemberId(message.to),
+                &url,
+                Request::post("/raft"),
+                "application/protobuf",
+                body,
+            )
             .await?;
         Ok(connection)
     };

@@ -1,7 +1,6 @@
 //! Raft's paths on the peer port: `/raft`, and the streams and snapshots below it.
 
 use std::sync::Arc;
-use std::time::Instant;
 
 use actix::prelude::*;
 use axum::Router;
@@ -11,26 +10,18 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use http_body_util::{BodyExt, Limited};
-use prost::Message as _;
-use quorate_config::duration::GoDuration;
 use quorate_core::cluster::membership::{ETCD_VERSION, Version};
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::trust::Distrust;
 use quorate_core::types::MemberId;
-use quorate_telemetry::logging::with_causes;
-use quorate_telemetry::metrics::InFlight;
 
 use super::codec::{self, MESSAGE_BYTES_MAX, StreamKind};
 use super::context::{Dial, MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
-use super::snapshot::Incoming;
 use super::stream::stream_writer;
-use super::{announcement, headers, ledger, v2_api_support};
+use super::{announcement, headers, ledger, snapshot, v2_api_support};
 use crate::api::http::response::{method_not_allowed, text_error};
-
-/// The metric label of a sender whose request did not name it.
-const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 
 /// The network behind these paths.
 pub struct PeerHandler {
@@ -45,7 +36,8 @@ pub fn router(peer_handler: Arc<PeerHandler>) -> Router {
     Router::new()
         .route(announcement::PATH, get(announced))
         .route("/raft", any(message))
-        .route("/raft/snapshot", any(snapshot))
+        .route(snapshot::FILE_PATH, any(snapshot::receive))
+        .route(snapshot::HEAD_LAST_PATH, get(snapshot::offer).post(snapshot::receive))
         .route("/raft/stream/{kind}/{from}", any(stream))
         .with_state(peer_handler)
         .merge(reports.unwrap_or_default())
@@ -70,11 +62,11 @@ pub fn parse_version(text: &str) -> Option<Version> {
 }
 
 /// Returns an error response that carries this cluster's ID.
-fn refuse(net: &PeerContext, status: StatusCode, text: &str) -> Response {
+pub(super) fn refuse(net: &PeerContext, status: StatusCode, text: &str) -> Response {
     with_cluster(net, text_error(status, text))
 }
 
-fn with_cluster(net: &PeerContext, mut response: Response) -> Response {
+pub(super) fn with_cluster(net: &PeerContext, mut response: Response) -> Response {
     let id = HeaderValue::from_str(&net.cluster_id.to_string()).expect("hex is a header value");
     response.headers_mut().insert("X-Etcd-Cluster-ID", id);
     response
@@ -82,7 +74,7 @@ fn with_cluster(net: &PeerContext, mut response: Response) -> Response {
 
 /// Refuses a sender that cannot be a member of this cluster: it has another cluster ID or an
 /// incompatible release.
-fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
+pub(super) fn refuse_cluster(net: &PeerContext, headers: &HeaderMap) -> Option<Response> {
     let ours = Version::parse(ETCD_VERSION).expect("a constant version parses");
     let sender = version(headers, "X-Server-Version");
     let demanded = version(headers, "X-Min-Cluster-Version");
@@ -126,7 +118,7 @@ pub(super) fn member_id(text: &str) -> Option<MemberId> {
     plain.then(|| u64::from_str_radix(text, 16).ok().map(MemberId)).flatten()
 }
 
-pub(super) fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
+pub(crate) fn text_of<'a>(headers: &'a HeaderMap, name: &str) -> Option<&'a str> {
     headers.get(name).and_then(|value| value.to_str().ok()).filter(|text| !text.is_empty())
 }
 
@@ -140,7 +132,7 @@ fn learn(peer_handler: &PeerHandler, headers: &HeaderMap) {
 
 /// Checks a POST to a raft path, and returns the ID that the sender claims. If the header is not a
 /// valid ID, it returns an empty string, because the result becomes a metric label.
-fn check_post(
+pub(super) fn check_post(
     peer_handler: &PeerHandler,
     request: &Request<Body>,
 ) -> Result<String, Box<Response>> {
@@ -250,84 +242,6 @@ async fn message(State(peer_handler): State<Arc<PeerHandler>>, request: Request<
     let from = MemberId(message.from).to_string();
     net.metrics.peer_received_bytes.with(&[&from]).increment(bytes as u64);
     net.raft.step(vec![message]).await;
-    with_cluster(net, StatusCode::NO_CONTENT.into_response())
-}
-
-async fn snapshot(
-    State(peer_handler): State<Arc<PeerHandler>>,
-    request: Request<Body>,
-) -> Response {
-    let net = &peer_handler.net;
-    let remote = match check_post(&peer_handler, &request) {
-        Ok(remote) => remote,
-        Err(response) => return *response,
-    };
-    let started = Instant::now();
-    let failed = |from: &str, status: StatusCode, text: String| {
-        net.metrics.snapshot_receive_failures.with(&[from]).increment(1);
-        tracing::warn!(
-            "local-member-id" = %net.local,
-            "remote-snapshot-sender-id" = remote,
-            error = text,
-            "failed to receive database snapshot"
-        );
-        refuse(net, status, &text)
-    };
-    let mut incoming = Incoming::new(request.into_body(), net.options.read_timeout);
-    let mut message = match incoming.message().await {
-        Ok(message) => message,
-        Err(error) => {
-            let text = format!("failed to decode raft message ({error})");
-            return failed(UNKNOWN_SENDER, StatusCode::BAD_REQUEST, text);
-        }
-    };
-    let from = MemberId(message.from).to_string();
-    net.metrics.peer_received_bytes.with(&[&from]).increment(message.encoded_len() as u64);
-    if message.r#type != MSG_SNAP {
-        let text = "wrong raft message type".to_string();
-        return failed(&from, StatusCode::BAD_REQUEST, text);
-    }
-    if let Some(response) = refuse_message(net, &remote, message.from, message.to) {
-        return response;
-    }
-    let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
-    let Some(index) = metadata.map(|metadata| metadata.index).filter(|index| *index > 0) else {
-        let text = "failed to process raft message (the snapshot has no index)".to_string();
-        return failed(&from, StatusCode::INTERNAL_SERVER_ERROR, text);
-    };
-    tracing::info!(
-        "local-member-id" = %net.local,
-        "remote-snapshot-sender-id" = from,
-        "incoming-snapshot-index" = index,
-        "receiving database snapshot"
-    );
-    let in_flight = InFlight::new(net.metrics.snapshot_receive_inflights.with(&[&from]));
-    let saved = incoming.database(net, index).await;
-    drop(in_flight);
-    let bytes = match saved {
-        Ok(bytes) => bytes,
-        Err(error) => {
-            let text = format!("failed to save KV snapshot ({error})");
-            return failed(&from, StatusCode::INTERNAL_SERVER_ERROR, text);
-        }
-    };
-    if let Err(error) = net.snapshots.complete(&mut message, index).await {
-        let text = format!("failed to read KV snapshot ({})", with_causes(&error));
-        return failed(&from, StatusCode::BAD_REQUEST, text);
-    }
-    net.metrics.peer_received_bytes.with(&[&from]).increment(bytes);
-    tracing::info!(
-        "local-member-id" = %net.local,
-        "remote-snapshot-sender-id" = from,
-        "incoming-snapshot-index" = index,
-        "download-took" = %GoDuration::from(started.elapsed()),
-        bytes,
-        "received and saved database snapshot"
-    );
-    // The database is on disk before raft knows of it.
-    net.raft.step(vec![message]).await;
-    net.metrics.snapshot_receive_success.with(&[&from]).increment(1);
-    net.metrics.snapshot_receive_seconds.with(&[&from]).record(started.elapsed());
     with_cluster(net, StatusCode::NO_CONTENT.into_response())
 }
 

@@ -26,7 +26,7 @@ use quorate_core::repair::policy::{Health, Offer};
 use quorate_core::types::MemberId;
 use quorate_proto::{etcdserverpb as pb, raftpb};
 use quorate_storage::export::{ExportError, ExportedSnapshot};
-use quorate_storage::outgoing::Database;
+use quorate_storage::outgoing::{Database, Form, STALL_TIMEOUT};
 use quorate_telemetry::logging::with_causes;
 use tokio::sync::mpsc;
 
@@ -38,7 +38,8 @@ use crate::api::http::response::text_error;
 use crate::member::{Actors, Member};
 use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info::peer_urls;
-use crate::runtime::spawn::task;
+use crate::peer::snapshot::{Direction, LIVE_BYTES, Progress};
+use crate::runtime::spawn::{Aside, task};
 use crate::state::shared::Shared;
 
 /// The parts of a member that are needed to send a copy.
@@ -47,8 +48,10 @@ pub struct Donor {
     pub shared: Arc<Shared>,
     pub actors: Actors,
     pub dialer: Dialer,
-    /// The directory for the copy while it is sent.
+    /// The directory for a temporary copy, if the receiver is slow.
     pub dir: PathBuf,
+    /// The thread that sends the copies.
+    pub thread: Aside,
 }
 
 #[derive(thiserror::Error, Debug)]
@@ -103,6 +106,7 @@ async fn state(State(service): State<Arc<Service>>) -> PeerState {
         mounts: ledger.mounts.into_iter().collect(),
         claim: service.donor.shared.claim(),
         restored: service.donor.shared.same_restore.lock().keys().copied().collect(),
+        sends_head_last: true,
         reports: ledger.reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
     }
 }
@@ -131,7 +135,9 @@ impl Service {
     async fn send(self: Arc<Self>, request: CopyRequest, url: Url) {
         let (member, raft) = (MemberId(request.member_id), &self.donor.actors.raft);
         raft.do_send(HoldLog { member, transfer_ended: false });
-        let sent = self.donor.send(request, &url).await;
+        let (service, to) = (self.clone(), url.clone());
+        let sending = move || async move { service.donor.send(request, &to).await };
+        let sent = self.donor.thread.run(sending).await.unwrap_or(Err(DonorError::NotSound));
         raft.do_send(HoldLog { member, transfer_ended: true });
         self.sending_to.lock().remove(&member.0);
 
@@ -200,9 +206,10 @@ impl Donor {
 
     /// Sends a copy of everything applied so far. Returns the size of the database.
     async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
+        let form = if request.head_last { Form::HeadLast } else { Form::FileWithChecksum };
         let ExportedSnapshot { snapshot, db, .. } =
-            snapshot_export::export(&self.shared, &self.actors.applier, &self.dir).await?;
-        let Database { size, crc32c, .. } = db;
+            snapshot_export::export(&self.shared, &self.actors.applier, &self.dir, form).await?;
+        let (size, crc32c) = (db.size, db.crc32c.unwrap_or(0));
         let message = raftpb::Message {
             r#type: MSG_SNAP,
             from: self.member.id().0,
@@ -216,9 +223,13 @@ impl Donor {
         .encode_to_vec();
 
         let (chunks, mut unsent) = mpsc::channel::<io::Result<Bytes>>(2);
-        let put = wire::about_copy(Method::PUT, request.token)
+        let put = wire::about_copy(Method::PUT, request.token);
+        let put = match request.head_last {
+            true => put.header(LIVE_BYTES, size),
+            false => put.header(header::CONTENT_LENGTH, 8 + message.len() as u64 + size),
+        };
+        let put = put
             .header(header::HOST, client::host_header(url))
-            .header(header::CONTENT_LENGTH, 8 + message.len() as u64 + size)
             .header(wire::CHECKSUM, format!("{:x}", crc32c::crc32c_append(crc32c, &message)))
             .body(Body::from_stream(stream::poll_fn(move |cx| unsent.poll_recv(cx))))
             .expect("numbers make a request");
@@ -226,10 +237,12 @@ impl Donor {
         let connection = task(async move { drop(connection.await) });
         let answer = sender.send_request(put);
         let sent = async {
-            feed(chunks, message, db).await?;
+            let to = MemberId(request.member_id);
+            let mut progress = Progress::new(self.member.metrics(), Direction::Send, to, size);
+            feed(chunks, message, db, &mut progress).await?;
             let answer = tokio::time::timeout(STALLED, answer).await;
             match answer.map_err(|_| DonorError::Stalled)??.status() {
-                StatusCode::NO_CONTENT => Ok(size),
+                StatusCode::NO_CONTENT => Ok(progress.get().0),
                 status => Err(DonorError::Rejected(status)),
             }
         }
@@ -244,17 +257,19 @@ async fn feed(
     body: mpsc::Sender<io::Result<Bytes>>,
     message: Vec<u8>,
     db: Database,
+    progress: &mut Progress,
 ) -> Result<(), DonorError> {
-    let send = async |chunk: Vec<u8>| {
-        body.send_timeout(Ok(chunk.into()), STALLED).await.map_err(|_| DonorError::Stalled)
+    let send = async |chunk: Bytes| {
+        body.send_timeout(Ok(chunk), STALL_TIMEOUT).await.map_err(|_| DonorError::Stalled)
     };
-    send((message.len() as u64).to_be_bytes().to_vec()).await?;
+    send((message.len() as u64).to_be_bytes().to_vec().into()).await?;
     for chunk in message.chunks(CHUNK_BYTES) {
-        send(chunk.to_vec()).await?;
+        send(Bytes::copy_from_slice(chunk)).await?;
     }
     let mut chunks = pin!(snapshot_export::chunks(db, CHUNK_BYTES));
     while let Some(chunk) = chunks.try_next().await? {
-        send(chunk.into()).await?;
+        progress.add(chunk.len());
+        send(chunk).await?;
     }
     Ok(())
 }

@@ -10,15 +10,18 @@ use quorate_core::repair::lineage::Lineage;
 use quorate_core::repair::policy::{Health, Need};
 use quorate_core::types::{ClusterId, MemberId, Term};
 use quorate_proto::raftpb;
+use quorate_storage::install::InstallError;
+use quorate_storage::outgoing::Form;
 use quorate_storage::repair::ReceivedCopy;
-use quorate_storage::snap_dir::SnapError;
+use quorate_telemetry::metrics::Metrics;
 use tokio::sync::oneshot;
 
 use super::port::Delivery;
-use super::wire::{self, CHUNK_BYTES, CopyRequest, PeerState, STALLED, hex_header};
+use super::wire::{self, CopyRequest, PeerState, STALLED, hex_header};
 use super::{Repair, on_disk};
 use crate::peer::client::{self, CallError};
-use crate::peer::snapshot::{Incoming, ReceiveError};
+use crate::peer::raft_routes::text_of;
+use crate::peer::snapshot::{Direction, Incoming, LIVE_BYTES, Progress, ReceiveError};
 
 /// The interval for checking that the donor is still preparing the copy, which takes time in
 /// proportion to its data.
@@ -34,11 +37,26 @@ pub(super) enum FetchError {
     #[error("the donor has given up or hangs; its log says why")]
     Abandoned,
     #[error("the copy did not arrive")]
-    Receive(#[from] ReceiveError),
+    Receive(#[source] ReceiveError),
     #[error("the copy {0}")]
     Invalid(&'static str),
     #[error(transparent)]
-    Disk(#[from] SnapError),
+    Disk(InstallError),
+}
+
+impl From<InstallError> for FetchError {
+    fn from(error: InstallError) -> Self {
+        ReceiveError::Store(error).into()
+    }
+}
+
+impl From<ReceiveError> for FetchError {
+    fn from(error: ReceiveError) -> Self {
+        match error {
+            ReceiveError::Store(error) if error.is_of_the_disk() => FetchError::Disk(error),
+            error => FetchError::Receive(error),
+        }
+    }
 }
 
 impl Repair {
@@ -95,43 +113,40 @@ impl Repair {
         lineage: Lineage,
     ) -> Result<ReceivedCopy, FetchError> {
         let checksum = hex_header(delivery.request.headers(), wire::CHECKSUM);
+        let live = text_of(delivery.request.headers(), LIVE_BYTES).and_then(|it| it.parse().ok());
         let mut incoming = Incoming::new(delivery.request.into_body(), STALLED);
         let message = incoming.message().await?;
-        let index = check(&message, request.member_id, need).map_err(FetchError::Invalid)?;
+        check(&message, request.member_id, need).map_err(FetchError::Invalid)?;
 
-        let snapshots = self.dir.snapshots.clone();
-        let mut file = on_disk(move || snapshots.receive_db(index)).await?;
-        let mut crc = 0;
-        loop {
-            let mut chunk = Vec::new();
-            while chunk.len() < CHUNK_BYTES
-                && let Some(bytes) = incoming.next().await?
-            {
-                chunk.extend_from_slice(&bytes);
-            }
-            if chunk.is_empty() {
-                break;
-            }
-            crc = crc32c::crc32c_append(crc, &chunk);
-            file = on_disk(move || file.write(&chunk).map(|()| file)).await?;
-        }
+        let (form, size) = match live {
+            Some(live) => (Form::HeadLast, live),
+            None => (Form::File, incoming.file_size().await?),
+        };
+        let snapshot = message.snapshot.clone().expect("it was checked");
+        let (installer, expected) = (self.deps.installer.clone(), snapshot.clone());
+        let receipt = on_disk(move || installer.receive(&expected, form)).await?;
+        let from = MemberId(message.from);
+        let mut progress = Progress::new(Metrics::global(), Direction::Receive, from, size);
+        let receipt = incoming.store(receipt, &mut progress, std::future::pending()).await?;
+        let crc = receipt.check_end()?;
         if checksum != Some(crc32c::crc32c_append(crc, &message.encode_to_vec()).into()) {
             return Err(FetchError::Invalid("does not match its checksum"));
         }
         delivery.arrived.send(()).ok();
-        on_disk(move || file.finish()).await?;
+        let installer = self.deps.installer.clone();
+        on_disk(move || installer.forget_arrivals().and_then(|()| receipt.finish())).await?;
         Ok(ReceivedCopy {
             lineage,
             cluster_id: ClusterId(request.cluster_id),
             member_id: MemberId(request.member_id),
             term: Term(message.term),
-            snapshot: message.snapshot.expect("it was checked"),
+            snapshot,
         })
     }
 }
 
-/// Checks that member `own` can start from the copy, and returns the copy's index.
-fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'static str> {
+/// Checks that member `own` can start from the copy.
+fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<(), &'static str> {
     let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
     let metadata = metadata.filter(|it| it.index > 0 && (1..=message.term).contains(&it.term));
     let metadata = metadata.ok_or("has no valid position")?;
@@ -144,6 +159,6 @@ fn check(message: &raftpb::Message, own: u64, need: Need) -> Result<u64, &'stati
             Err("is older than this member's snapshot")
         }
         Need::Accepted(term) if metadata.term != term.0 => Err("is not the one that was accepted"),
-        _ => Ok(metadata.index),
+        _ => Ok(()),
     }
 }

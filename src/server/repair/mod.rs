@@ -87,13 +87,13 @@ use self::fetch::FetchError;
 use self::port::{Port, SharedPort};
 use self::refusal::Remedies;
 pub use self::refusal::{Refusal, RepairError};
-use engine_built_in::Home;
 use quorate_config::{Config, Url};
 use quorate_core::repair::policy::{Health, Need, Offer};
 use quorate_core::repair::progress::Position;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::v2::Timestamp;
 use quorate_storage::disk::{Disk, SharedDisk};
+use quorate_storage::install::Installer;
 use quorate_storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
 use quorate_storage::wal::{WalError, WalOptions};
 use quorate_telemetry::logging::rate_limit::Seldom;
@@ -119,8 +119,7 @@ const LOG_EVERY: Duration = Duration::from_secs(10);
 pub struct Dependencies {
     pub config: Config,
     pub disk: SharedDisk,
-    /// The location of the engine's files, if it has any.
-    pub home: Option<Home>,
+    pub installer: Installer,
     pub wal: WalOptions,
     pub dialer: Dialer,
     /// A random number, from which the tokens of copy requests are derived.
@@ -162,7 +161,7 @@ impl Repair {
             deps.disk.clone(),
             &member.data_dir,
             &member.wal_dir(),
-            deps.home.clone(),
+            deps.installer.home().cloned(),
         );
         let port =
             Port { health: Health::Damaged(finding.kind), awaited: None, dialers: BTreeMap::new() };
@@ -303,12 +302,15 @@ impl Repair {
                     }
                 };
             let (url, offer) = &donors[attempt % donors.len()];
-            self.check_space(need, offer.live_bytes).await?;
+            let is_converted =
+                self.deps.installer.converts() && !cluster.states[url].sends_head_last;
+            self.check_space(need, offer.live_bytes, is_converted).await?;
             let request = CopyRequest {
                 cluster_id: cluster.id.unwrap_or_default().0,
                 member_id: cluster.own.unwrap_or_default().0,
                 token: self.deps.token.wrapping_add(attempt as u64),
                 barrier: wanted == Need::Barrier,
+                head_last: true,
             };
             let lineage = cluster.states[url].claim.lineage;
             match self.fetch(url, request, wanted, offer.live_bytes, lineage).await {

@@ -11,23 +11,33 @@ use quorate_storage::repair::{DAMAGED, DamagedDir, ReplaceError};
 use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::{FileError, wal};
 
-use super::{Refusal, Repair};
+use super::{Refusal, Repair, on_disk};
 
 impl Repair {
     /// Ensures that there is space for a copy of `live_bytes`. Call this only once a donor has
-    /// offered a copy.
-    pub(super) async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
+    /// offered a copy. A copy that `is_converted` needs its space twice.
+    pub(super) async fn check_space(
+        &self,
+        need: Need,
+        live_bytes: u64,
+        is_converted: bool,
+    ) -> Result<(), Refusal> {
+        let installer = self.deps.installer.clone();
+        let received = move || installer.remove_unfinished().and(installer.received_engines());
+        let received = on_disk(received).await.map_err(ReplaceError::from)?;
         let (free_bytes, segment_bytes) = (self.deps.free_bytes, self.deps.wal.segment_end());
-        self.with_dir(move |dir| make_room(dir, need, live_bytes, segment_bytes, &free_bytes)).await
+        let needed = move |live_bytes| repair_bytes(need, live_bytes, segment_bytes, is_converted);
+        self.with_dir(move |dir| make_room(dir, live_bytes, &needed, &received, &free_bytes)).await
     }
 }
 
-/// Frees space for the repair. Nothing is deleted unless the repair would fit afterwards.
+/// Frees space for the repair. Nothing is deleted unless the repair would fit afterwards. The
+/// `received` engines of an interrupted repair go last, and only if they must.
 fn make_room(
     dir: &DamagedDir,
-    need: Need,
     live_bytes: u64,
-    segment_bytes: u64,
+    repair_bytes: &dyn Fn(u64) -> u64,
+    received: &[PathBuf],
     free_bytes: &dyn Fn(&Path) -> Option<u64>,
 ) -> Result<(), Refusal> {
     let snap_dir = dir.snapshots.dir();
@@ -41,11 +51,12 @@ fn make_room(
         // The copy left by an interrupted repair is deleted once the new copy has arrived, before
         // anything else is written.
         let released = if device(place) == device(snap_dir) { received_bytes(snap_dir) } else { 0 };
-        let needed = repair_bytes(need, live_bytes, segment_bytes)
-            .saturating_sub(released)
-            .max(copy_bytes(live_bytes));
-        for path in superseded(dir) {
-            if free < needed && device(&path) == device(place) {
+        let needed = repair_bytes(live_bytes).saturating_sub(released).max(copy_bytes(live_bytes));
+        // This repair replaces the superseded files anyway, so they also make room for an engine
+        // that pads its rows more than the donor's.
+        let superseded = superseded(dir).into_iter().map(|path| (path, needed + live_bytes));
+        for (path, wanted) in superseded.chain(received.iter().map(|path| (path.clone(), needed))) {
+            if free < wanted && device(&path) == device(place) {
                 free += used_bytes(&path);
                 if !to_delete.contains(&path) {
                     to_delete.push(path);
@@ -138,9 +149,9 @@ mod tests {
             home: Some(Home::own(member.join("engine"))),
             disk,
         };
-        let free = repair_bytes(Need::Barrier, 1000, 1 << 20)
-            - lacking * used_bytes(&member.join(files[0]));
-        let result = make_room(&dir, Need::Barrier, 1000, 1 << 20, &|_| Some(free));
+        let needed = |live_bytes| repair_bytes(Need::Barrier, live_bytes, 1 << 20, true);
+        let free = needed(1000) + 1000 - lacking * used_bytes(&member.join(files[0]));
+        let result = make_room(&dir, 1000, &needed, &[], &|_| Some(free));
         assert!(matches!(result, Ok(()) | Err(Refusal::NoSpace { .. })), "{result:?}");
         (result.is_ok(), files.iter().copied().filter(|file| !member.join(file).exists()).collect())
     }

@@ -24,13 +24,14 @@ pub const PATH: &str = "/quorate/repair";
 pub const COPY_PATH: &str = "/quorate/repair/copy";
 /// The header with [`CopyRequest::token`], in hex.
 pub const TOKEN: &str = "X-Quorate-Repair-Token";
-/// The header with the CRC-32C of the database and then the message, in hex.
+/// The header with the CRC-32C of the database and then the message, in hex. A database whose head
+/// comes last has its own, and counts as empty here.
 pub const CHECKSUM: &str = "X-Quorate-Checksum";
 
 /// A transfer that makes no progress for this long has failed.
 pub const STALLED: Duration = Duration::from_secs(10);
-/// The bytes of a copy in each read and write of its file.
-pub const CHUNK_BYTES: usize = 1 << 20;
+/// The bytes of a copy in each write to its connection.
+pub const CHUNK_BYTES: usize = 256 << 10;
 
 /// A member's state. A damaged member leaves the lists empty.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -53,6 +54,9 @@ pub struct PeerState {
     /// The members that have reported the same restore ID as this member.
     #[serde(default)]
     pub restored: Vec<MemberId>,
+    /// Whether this member follows [`CopyRequest::head_last`].
+    #[serde(default)]
+    pub sends_head_last: bool,
 }
 
 impl PeerState {
@@ -67,6 +71,7 @@ impl PeerState {
             mounts: Vec::new(),
             claim: Claim::default(),
             restored: Vec::new(),
+            sends_head_last: false,
         }
     }
 
@@ -107,6 +112,10 @@ pub struct CopyRequest {
     /// accepted.
     pub token: u64,
     pub barrier: bool,
+    /// Whether the head of the database may come last. The copy then has the header
+    /// [`LIVE_BYTES`](crate::peer::snapshot::LIVE_BYTES).
+    #[serde(default)]
+    pub head_last: bool,
 }
 
 pub fn json(message: &impl Serialize) -> Bytes {

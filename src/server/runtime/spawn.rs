@@ -59,6 +59,38 @@ impl Thread for ArbiterHandle {
     }
 }
 
+/// A thread for work that must not take the caller's time. By default there is none, and the work
+/// runs on the caller's thread.
+#[derive(Clone, Default)]
+pub struct Aside(pub Option<ArbiterHandle>);
+
+impl Aside {
+    /// Runs the future that `make` returns, until the returned one is dropped. The result is `None`
+    /// if the thread has stopped.
+    pub fn run<T, F, M>(&self, make: M) -> impl Future<Output = Option<T>> + use<T, F, M>
+    where
+        T: Send + 'static,
+        F: Future<Output = T> + 'static,
+        M: FnOnce() -> F + Send + 'static,
+    {
+        let (mut reply, result) = tokio::sync::oneshot::channel();
+        let start = move || {
+            task(async move {
+                tokio::select! {
+                    biased;
+                    done = make() => drop(reply.send(done)),
+                    () = reply.closed() => {}
+                }
+            });
+        };
+        match &self.0 {
+            Some(thread) => drop(thread.spawn_fn(start)),
+            None => start(),
+        }
+        async { result.await.ok() }
+    }
+}
+
 /// The source of a member's threads.
 pub trait Threads {
     /// Starts a new, dedicated thread.

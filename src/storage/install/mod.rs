@@ -1,47 +1,52 @@
-//! Replaces the engine with a database received from the leader.
+//! Receives the database of a snapshot, and replaces the engine with it.
 //!
-//! A new engine is filled in a directory next to the old engine, and is renamed into place once it
-//! is durable:
+//! # The order of durable steps
 //!
-//! ```text
-//! engine-redb.installing   the new engine   removed at startup
-//! engine-redb.replaced     the old engine   renamed back at startup if engine-redb is missing,
-//!                                           otherwise removed
-//! ```
+//! | step | after a crash in it, a start |
+//! |---|---|
+//! | 1. The data is written to `engine-X.receiving-INDEX` or `snap/tmp.INDEX.snap.db`, and verified | removes it, and has the old state |
+//! | 2. It is synced, and renamed to `engine-X.received-INDEX` or `snap/INDEX.snap.db` | does the same |
+//! | 3. Raft gets the snapshot. If it refuses, the data is removed | does the same |
+//! | 4. The `.snap` file is synced, and then the WAL's record with the commit index | has the old state, or else does step 5 |
+//! | 5. The data takes the place of the old engine | repeats the step if the engine is behind the WAL's record |
 //!
-//! If an engine shares its directory with other files, only its own file is replaced, by renaming
-//! the new file over the old file.
+//! So the WAL's record is the point of commitment, and the old engine is not touched before it.
+//! Step 5 is one of these:
 //!
-//! A crash at any point leaves either the old engine or the new engine. With the old engine, the
-//! WAL shows that the engine is behind, and the next start installs the received database again.
-//!
-//! If the disk cannot hold both engines, a start first replaces the old engine with an empty one,
-//! by the same steps. The WAL has recorded the snapshot by then, so nothing needs the old engine.
+//! - A received engine is renamed to `engine-X`, after the old one was renamed to
+//!   `engine-X.replaced`. A start renames that back if `engine-X` is missing, or else removes it.
+//! - For `bbolt`, the received file is renamed over the engine's.
+//! - Otherwise the file is converted into `engine-X.installing`, which a start removes, and that is
+//!   renamed as above. If the disk cannot hold it too, the member restarts, and the start first
+//!   replaces the old engine with an empty one.
 
-use std::ops::{Bound, ControlFlow};
+mod arrivals;
+mod database;
+mod receipt;
+
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine_api::{Batch, Durability, Engine, EngineError, Table};
+use engine_api::{Batch, Durability, Engine, EngineError};
 use engine_bbolt::{CHECKSUMS_SUFFIX, NEXT_CHECKSUMS_SUFFIX};
-use engine_built_in::Home;
+use engine_built_in::{Home, Overhead};
 use engine_shared::replace::{beside, follow_links};
-use quorate_core::apply::StoredState;
-use quorate_core::apply::membership_recovery::{self, FromLogError};
-use quorate_core::bbolt::{BboltError, LONG_KEYS, Reader};
-use quorate_core::cluster::membership::{Membership, Version};
-use quorate_core::cluster::storage_version::STORAGE_VERSION;
-use quorate_core::meta::CONSISTENT_INDEX;
-use quorate_core::types::{ClusterId, MemberId};
+use failpoint::failpoint;
+use quorate_core::apply::membership_recovery::FromLogError;
+use quorate_core::bbolt::BboltError;
+use quorate_core::bbolt::head_last::StreamError;
+use quorate_core::cluster::membership::Version;
+use quorate_core::mvcc::restore::RestoredStore;
 use quorate_core::v2::ReplayError;
 use quorate_proto::raftpb;
-use quorate_telemetry::logging::{list, with_causes};
+use quorate_telemetry::logging::with_causes;
 
-use super::bulk_load::{fill, foreign_buckets};
+pub use self::arrivals::{Arrivals, received as received_engine};
+pub use self::receipt::Receipt;
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
 use super::{FileError, is_no_space};
-use crate::disk::{DiskFile, OpenMode, SharedDisk};
+use crate::disk::SharedDisk;
 
 /// Opens the configured engine in a directory, which an engine without files ignores.
 pub type OpenEngine = Arc<dyn Fn(&Path) -> Result<Arc<dyn Engine>, EngineError> + Send + Sync>;
@@ -77,16 +82,37 @@ pub enum InstallError {
     },
     #[error("state of the v2 API: {0}")]
     V2(#[from] ReplayError),
+    #[error(transparent)]
+    Stream(#[from] StreamError),
+    #[error(
+        "the snapshot needs {} MiB of disk space, and this member lacks {} MiB of them: remove \
+         other files from its disk, enlarge it, or defragment the leader (docs/operations/space.md)",
+        needed.div_ceil(1 << 20), needed.saturating_sub(*room).div_ceil(1 << 20)
+    )]
+    NoRoom { needed: u64, room: u64 },
 }
 
 impl InstallError {
     /// Whether the disk is full.
     pub fn is_full(&self) -> bool {
-        is_no_space(&with_causes(self))
+        matches!(self, InstallError::NoRoom { .. }) || is_no_space(&with_causes(self))
+    }
+
+    /// Whether this member's disk has failed, and not the data that was received.
+    pub fn is_of_the_disk(&self) -> bool {
+        use InstallError::{Engine, Io, Snapshots};
+        self.is_full() || matches!(self, Io(_) | Snapshots(_) | Engine(EngineError::Io { .. }))
     }
 }
 
-/// Installs the databases that were received in `snaps`.
+/// The engine of an installed snapshot.
+pub struct Installed {
+    pub engine: Arc<dyn Engine>,
+    /// Its keys, if they were indexed as they arrived.
+    pub store: Option<RestoredStore>,
+}
+
+/// Receives and installs the snapshots of one data directory.
 #[derive(Clone)]
 pub struct Installer {
     disk: SharedDisk,
@@ -97,6 +123,8 @@ pub struct Installer {
     /// Opens an engine for a bulk load during which no WAL is written.
     open_alone: OpenEngine,
     server: Version,
+    arrivals: Arrivals,
+    overhead: Overhead,
 }
 
 impl Installer {
@@ -108,10 +136,47 @@ impl Installer {
         open: OpenEngine,
         server: Version,
     ) -> Self {
-        Installer { disk, snaps, home, open_alone: open.clone(), open, server }
+        let (open_alone, arrivals) = (open.clone(), Arrivals::default());
+        Installer {
+            disk,
+            snaps,
+            home,
+            open_alone,
+            open,
+            server,
+            arrivals,
+            overhead: Overhead::DEFAULT,
+        }
     }
 
-    /// Sets how [`Installer::install_alone`] opens the engine that it fills.
+    /// Shares what is known about received snapshots with another installer.
+    #[must_use]
+    pub fn with_arrivals(self, arrivals: Arrivals) -> Self {
+        Installer { arrivals, ..self }
+    }
+
+    /// Sets the engine's overhead, for estimates of its size.
+    #[must_use]
+    pub fn with_overhead(self, overhead: Overhead) -> Self {
+        Installer { overhead, ..self }
+    }
+
+    /// The snapshot directory.
+    pub fn snaps(&self) -> &SnapDir {
+        &self.snaps
+    }
+
+    /// Whether a received file has to be converted, which takes the room of a second copy.
+    pub fn converts(&self) -> bool {
+        self.own_home().is_some()
+    }
+
+    /// The location of the engine's files, if it has a directory to itself.
+    fn own_home(&self) -> Option<&Home> {
+        self.home.as_ref().filter(|home| home.file.is_none())
+    }
+
+    /// Sets how a receipt and [`Installer::install_alone`] open the engine that they fill.
     #[must_use]
     pub fn with_open_alone(self, open_alone: OpenEngine) -> Self {
         Installer { open_alone, ..self }
@@ -131,8 +196,7 @@ impl Installer {
     /// directory with other programs. A saved index needs a row in the database that identifies it,
     /// and those programs would neither update nor remove that row.
     pub fn index_file(&self) -> Option<IndexFile> {
-        let home = self.home.as_ref().filter(|home| home.file.is_none())?;
-        Some(IndexFile::beside(self.disk.clone(), &home.dir))
+        Some(IndexFile::beside(self.disk.clone(), &self.own_home()?.dir))
     }
 
     /// Opens the existing engine. Call [`Installer::clean`] first, to remove the leftovers of an
@@ -157,6 +221,7 @@ impl Installer {
             self.rename(&old, &home.dir)?;
             self.sync_parent(&home.dir)?;
         }
+        self.remove_unfinished()?;
         self.clear(home)
     }
 
@@ -179,32 +244,50 @@ impl Installer {
         Ok(())
     }
 
-    /// Whether the database for the snapshot at `index` has been received and is still there.
-    pub fn has_received(&self, index: u64) -> Result<bool, InstallError> {
-        Ok(self.snaps.received_db(index)?.is_some())
-    }
-
-    /// Builds an engine from the database received for `snapshot`, and replaces the old engine with
-    /// it. Readers keep using the old engine until they are done. The call blocks on disk I/O.
+    /// Replaces the old engine with the data received for `snapshot`. Readers keep using the old
+    /// engine until they are done. The call blocks on disk I/O.
     ///
     /// Once this is called, the old engine must not be written to or reclaimed.
-    pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Arc<dyn Engine>, InstallError> {
-        self.install_with(&self.open, snapshot)
+    pub fn install(&self, snapshot: &raftpb::Snapshot) -> Result<Installed, InstallError> {
+        let installed = match self.take_place(snapshot)? {
+            Some(installed) => installed,
+            None => self.convert_beside(&self.open, snapshot)?,
+        };
+        self.installed(index_of(snapshot)).map(|()| installed)
     }
 
     /// Like [`Installer::install`], but unthrottled. For use at startup, when there are no WAL
     /// syncs to delay. The old engine has to be closed, since it gives way if the disk is full.
-    pub fn install_alone(
-        &self,
-        snapshot: &raftpb::Snapshot,
-    ) -> Result<Arc<dyn Engine>, InstallError> {
-        match (self.install_with(&self.open_alone, snapshot), &self.home) {
+    pub fn install_alone(&self, snapshot: &raftpb::Snapshot) -> Result<Installed, InstallError> {
+        if let Some(installed) = self.take_place(snapshot)? {
+            return Ok(installed);
+        }
+        match (self.convert_beside(&self.open_alone, snapshot), &self.home) {
             (Err(error), Some(home)) if error.is_full() => {
                 self.discard_old(home, index_of(snapshot))?;
-                self.install_with(&self.open_alone, snapshot)
+                self.convert(&self.open_alone, snapshot)
             }
             (installed, _) => installed,
         }
+    }
+
+    /// Installs the data of `snapshot` by renames. Returns `None` if it has to be converted.
+    fn take_place(&self, snapshot: &raftpb::Snapshot) -> Result<Option<Installed>, InstallError> {
+        let Some(home) = &self.home else { return Ok(None) };
+        if home.file.is_some() {
+            return self.adopt(home, snapshot);
+        }
+        let (index, mut arrivals) = (index_of(snapshot), self.arrivals.lock());
+        let received = received_engine(home, index);
+        if !self.exists(&received)? {
+            return Ok(None);
+        }
+        let store = arrivals.prepared.remove(&index).map(|prepared| prepared.store);
+        self.clear(home)?;
+        let engine = self.swap(home, &received)?;
+        // A directory that has lost its files would open as an empty engine.
+        self.check_content(&*engine.view()?, &home.dir, index)?;
+        Ok(Some(Installed { engine, store }))
     }
 
     /// Empties the old engine, after checking the database for the snapshot at `index`. An empty
@@ -222,23 +305,31 @@ impl Installer {
         self.replace(home, &self.open_alone, empty).map(drop)
     }
 
-    fn received(&self, index: u64) -> Result<PathBuf, InstallError> {
-        let path = self.snaps.dir().join(quorate_core::snap::db_name(index));
-        Ok(self.snaps.received_db(index)?.ok_or(SnapError::NoDb { path, index })?)
-    }
-
-    fn install_with(
+    /// Like [`Installer::convert`], but does not fill the disk in vain.
+    fn convert_beside(
         &self,
         open_new: &OpenEngine,
         snapshot: &raftpb::Snapshot,
-    ) -> Result<Arc<dyn Engine>, InstallError> {
+    ) -> Result<Installed, InstallError> {
+        // The conversion reports a damaged file more precisely.
+        match self.check_room(&self.received(index_of(snapshot))?, 0) {
+            Err(error) if error.is_full() => Err(error),
+            _ => self.convert(open_new, snapshot),
+        }
+    }
+
+    fn convert(
+        &self,
+        open_new: &OpenEngine,
+        snapshot: &raftpb::Snapshot,
+    ) -> Result<Installed, InstallError> {
         let path = self.received(index_of(snapshot))?;
-        let Some(home) = &self.home else {
-            let engine = self.open()?;
-            self.fill(&*engine, &path, snapshot)?;
-            return Ok(engine);
+        let fill = |engine: &dyn Engine| self.fill(engine, &path, snapshot);
+        let engine = match &self.home {
+            Some(home) => self.replace(home, open_new, fill)?,
+            None => self.open().and_then(|engine| fill(&*engine).map(|()| engine))?,
         };
-        self.replace(home, open_new, |engine| self.fill(engine, &path, snapshot))
+        Ok(Installed { engine, store: None })
     }
 
     /// Puts a new engine in the place of the old one. `fill` has to make its content durable.
@@ -254,6 +345,11 @@ impl Installer {
         fill(&*engine)?;
         // Close the engine before the rename, because it refers to its files by path.
         drop(engine);
+        self.swap(home, &aside)
+    }
+
+    /// Puts the closed engine in `aside` in the place of the old one, and opens it.
+    fn swap(&self, home: &Home, aside: &Path) -> Result<Arc<dyn Engine>, InstallError> {
         if let Some(file) = home.file {
             // Readers of the old engine keep using the old file after it is unlinked.
             let place = follow_links(&home.path()).map_err(FileError::at("find", &home.path()))?;
@@ -271,104 +367,13 @@ impl Installer {
             if self.exists(&home.dir)? {
                 self.rename(&home.dir, &home.replaced())?;
             }
-            self.rename(&aside, &home.dir)?;
+            failpoint!("snapshotBetweenRenames");
+            self.rename(aside, &home.dir)?;
             self.sync_parent(&home.dir)?;
         }
         let engine = self.open()?;
         self.clear(home)?;
         Ok(engine)
-    }
-
-    /// Like [`Installer::copy`], but fails if the database has changed since it was received.
-    fn fill(
-        &self,
-        engine: &dyn Engine,
-        path: &Path,
-        snapshot: &raftpb::Snapshot,
-    ) -> Result<(), InstallError> {
-        let copied = self.copy(engine, path, snapshot);
-        // The database is verified after the copy, to catch corruption during the copy too.
-        // Corruption takes precedence over any other error, since it may be the cause.
-        self.verify(path, index_of(snapshot)).and(copied)
-    }
-
-    fn verify(&self, path: &Path, index: u64) -> Result<(), InstallError> {
-        match self.snaps.db_is_intact(index, &mut |_| ControlFlow::Continue(()))? {
-            true => Ok(()),
-            false => Err(InstallError::Database { path: path.into(), source: BboltError::Changed }),
-        }
-    }
-
-    /// Copies a database into an empty engine, and makes it durable.
-    fn copy(
-        &self,
-        engine: &dyn Engine,
-        path: &Path,
-        snapshot: &raftpb::Snapshot,
-    ) -> Result<(), InstallError> {
-        let damaged =
-            |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
-        let reader = self.read(path, index_of(snapshot))?;
-        let foreign = foreign_buckets(&reader).map_err(damaged)?;
-        if !foreign.is_empty() {
-            tracing::warn!(
-                path = %path.display(),
-                buckets = list(&foreign).value(),
-                "left out buckets of the received database that are not etcd's"
-            );
-        }
-        fill::<InstallError>(
-            &mut |table, visit| {
-                let bucket = reader.bucket(table.name().as_bytes()).map_err(damaged)?;
-                let Some(bucket) = bucket else { return Ok(()) };
-                let mut unfolded = Ok(ControlFlow::Continue(()));
-                let scanned = bucket.scan(Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-                    unfolded = LONG_KEYS.unfold(key, value, visit);
-                    *unfolded.as_ref().unwrap_or(&ControlFlow::Break(()))
-                });
-                scanned.map_err(damaged)?;
-                unfolded.map(drop)?;
-                Ok(())
-            },
-            &mut |batch, durability| Ok(engine.commit(&batch, durability)?),
-        )?;
-        // Repair the membership from the snapshot's metadata. A database from an older release may
-        // lack the applied entry's term, a learner's promotion or a member's removal.
-        let stored =
-            StoredState::read(&*engine.view()?, Membership::new(ClusterId(0), MemberId(0), 0))?;
-        let membership_repair = membership_recovery::repair(&stored, false, snapshot, &[])
-            .map_err(|source| InstallError::Members { path: path.to_path_buf(), source })?;
-        engine.commit(&membership_repair.batch, Durability::Durable)?;
-        Ok(())
-    }
-
-    /// Opens a database, unless it is behind the snapshot's index or has an unsupported storage
-    /// version.
-    fn read(&self, path: &Path, index: u64) -> Result<Reader<Box<dyn DiskFile>>, InstallError> {
-        let damaged =
-            |source: BboltError| InstallError::Database { path: path.to_path_buf(), source };
-        let file = self.disk.open(path, OpenMode::Read).map_err(FileError::at("open", path))?;
-        let reader = Reader::open(file).map_err(damaged)?;
-        let meta = reader.bucket(Table::Meta.name().as_bytes()).map_err(damaged)?;
-        let get = |key: &[u8]| match &meta {
-            Some(meta) => meta.get(key).map_err(damaged),
-            None => Ok(None),
-        };
-        let found = get(CONSISTENT_INDEX)?
-            .and_then(|value| <[u8; 8]>::try_from(&value[..]).ok())
-            .map_or(0, u64::from_be_bytes);
-        if found < index {
-            return Err(InstallError::Behind { path: path.to_path_buf(), found, index });
-        }
-        if let Some(stored) = get(STORAGE_VERSION)? {
-            let found = String::from_utf8_lossy(&stored).into_owned();
-            let server = self.server;
-            let version = Version::parse(&found);
-            if version.is_none_or(|v| (v.major, v.minor) > (server.major, server.minor)) {
-                return Err(InstallError::TooNew { path: path.to_path_buf(), found, server });
-            }
-        }
-        Ok(reader)
     }
 
     fn exists(&self, path: &Path) -> Result<bool, InstallError> {
@@ -392,5 +397,7 @@ fn index_of(snapshot: &raftpb::Snapshot) -> u64 {
     snapshot.metadata.as_ref().map_or(0, |metadata| metadata.index)
 }
 
+#[cfg(test)]
+mod receipt_tests;
 #[cfg(test)]
 mod tests;

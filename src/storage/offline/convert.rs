@@ -247,6 +247,12 @@ fn settle(
             marks,
         )
     };
+    if agreed.is_superseded {
+        return Err(OfflineError::Refused(format!(
+            "the engine in {} is about to be replaced by a received snapshot: start the member once, and stop it",
+            old.dir.display()
+        )));
+    }
     let mut changes = agreed.changes;
     if marks.is_some() {
         // The new engine has no saved index.

@@ -1,30 +1,35 @@
 //! The database of a snapshot that is being sent to a member or a client.
 //!
-//! It is [spooled](crate::spool) if the disk has space, so that a slow receiver keeps no view of
-//! the engine open. Otherwise it is streamed from the view. The receiver cannot tell the
-//! difference.
+//! It is streamed from a view of the engine. While the view is open, the engine cannot reuse freed
+//! pages, and grows with each write. So if the reader is slow, the rest goes to a temporary file at
+//! full speed, and the view is closed. Without room for that file, the stream is aborted if its
+//! reader stalls, or before the disk fills up.
 
-mod stream;
+mod queue;
 #[cfg(test)]
 mod tests;
+mod writer;
 
 use std::cell::Cell;
-use std::io::{self, ErrorKind, Read};
+use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
 use engine_api::View;
-use engine_shared::deferred_delete::DeferredDelete;
-use quorate_core::bbolt::{ExportTarget, WriteError};
-use quorate_core::repair::policy::copy_bytes;
+use quorate_core::bbolt::{
+    ExportTarget, Layout, PAGE_BYTES, WriteError, with_tables, write_tables_head_last,
+};
 
-use crate::export::verify_read_back;
-use crate::spool::{RESERVE_BYTES, SpoolFile, spool};
+use self::queue::Queue;
+use self::writer::Writer;
 
 /// A transfer whose receiver reads nothing for this long has failed.
 pub const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// A reader counts as slow once it has read nothing for this long. A receiver that keeps up may
+/// pause for a sync of its disk.
+pub const SLOW_AFTER: Duration = Duration::from_secs(5);
 
 /// The permission to keep a temporary file. It ends when the last clone is dropped.
 pub trait Permit: std::fmt::Debug + Send + Sync {
@@ -32,89 +37,88 @@ pub trait Permit: std::fmt::Debug + Send + Sync {
     fn is_revoked(&self) -> bool;
 }
 
-/// A bbolt file that can be read once, with blocking reads. The last read fails if the bytes do not
-/// match `crc32c`.
-#[derive(Debug)]
-pub struct Database {
-    pub size: u64,
-    pub crc32c: u32,
-    source: Source,
-    permit: Option<Arc<dyn Permit>>,
-    read_bytes: u64,
-    read_crc32c: u32,
+/// How a database is sent.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Form {
+    /// A bbolt file. Its first pages depend on all rows, so a first pass counts them.
+    File,
+    /// The same, and the first pass also computes the CRC-32C.
+    FileWithChecksum,
+    /// A [`head_last`](quorate_core::bbolt::head_last) stream, which takes one pass.
+    HeadLast,
 }
 
+/// A database that can be read once, with blocking reads. Dropping it cancels its producer.
 #[derive(Debug)]
-enum Source {
-    Spooled(DeferredDelete),
-    Streamed(stream::Reader),
+pub struct Database {
+    pub form: Form,
+    /// The length of a file. For [`Form::HeadLast`], the engine's live bytes, which are near it.
+    pub size: u64,
+    /// Set for [`Form::FileWithChecksum`].
+    pub crc32c: Option<u32>,
+    queue: Arc<Queue>,
+    /// The unread part of the last chunk.
+    rest: Bytes,
 }
 
 impl Database {
-    fn new(source: Source, size: u64, crc32c: u32) -> Self {
-        Database { size, crc32c, source, permit: None, read_bytes: 0, read_crc32c: 0 }
+    /// Returns a file that is in memory, or whose reader gets an error.
+    pub fn of_file(file: Result<Bytes, String>) -> Self {
+        let (queue, rest) = (Arc::<Queue>::default(), file.clone().unwrap_or_default());
+        queue.end(file.map(drop));
+        Database { form: Form::File, size: rest.len() as u64, crc32c: None, queue, rest }
     }
 
-    /// The permit of the temporary file. A reader that waits has to drop the database once this is
-    /// revoked.
-    pub fn permit(&self) -> Option<Arc<dyn Permit>> {
-        self.permit.clone()
+    /// Whether writes need the space of the temporary file. A reader that waits has to drop the
+    /// database then.
+    pub fn is_revoked(&self) -> bool {
+        self.queue.is_revoked()
     }
 
-    /// The bytes that are still to be read.
-    pub fn remaining(&self) -> u64 {
-        self.size - self.read_bytes
-    }
-
-    /// Returns the next `bytes_max` bytes, or all that remain.
+    /// Returns up to `bytes_max` bytes, or `None` at the end. If `bytes_max` is a power of two up
+    /// to 256 KiB, only the last chunk is shorter.
     ///
     /// # Errors
     /// Fails on an I/O error or a checksum mismatch, or with the reason why the stream was aborted.
-    pub fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Bytes> {
-        let mut chunk = vec![0; self.remaining().min(bytes_max as u64) as usize];
-        self.read_exact(&mut chunk)?;
-        Ok(chunk.into())
+    pub fn read_chunk(&mut self, bytes_max: usize) -> io::Result<Option<Bytes>> {
+        if self.rest.is_empty() {
+            let Some(chunk) = self.queue.pop()? else { return Ok(None) };
+            self.rest = chunk;
+        }
+        Ok(Some(self.rest.split_to(bytes_max.min(self.rest.len()))))
     }
 }
 
-impl From<SpoolFile> for Database {
-    fn from(SpoolFile { file, size, crc32c }: SpoolFile) -> Self {
-        Database::new(Source::Spooled(DeferredDelete::new(file)), size, crc32c)
-    }
-}
-
-impl Read for Database {
+impl io::Read for Database {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
-        if self.permit.as_ref().is_some_and(|permit| permit.is_revoked()) {
-            let why = "the disk is nearly full, and writes need the space of the temporary copy";
-            return Err(io::Error::new(ErrorKind::StorageFull, why));
-        }
-        let wanted = self.remaining().min(buffer.len() as u64) as usize;
-        let buffer = &mut buffer[..wanted];
-        match &mut self.source {
-            Source::Spooled(file) => (&**file).read_exact(buffer)?,
-            Source::Streamed(reader) => reader.read_exact(buffer)?,
-        }
-        self.read_bytes += wanted as u64;
-        self.read_crc32c = crc32c::crc32c_append(self.read_crc32c, buffer);
-        if self.remaining() == 0 {
-            verify_read_back(self.crc32c, self.read_crc32c)?;
-        }
-        Ok(wanted)
+        let chunk = self.read_chunk(buffer.len())?.unwrap_or_default();
+        buffer[..chunk.len()].copy_from_slice(&chunk);
+        Ok(chunk.len())
+    }
+}
+
+impl Drop for Database {
+    fn drop(&mut self) {
+        self.queue.close();
     }
 }
 
 /// Produces a [`Database`] from a view.
 pub struct Producer<'a> {
     pub target: ExportTarget,
+    pub form: Form,
     /// The directory for a temporary file, on the engine's disk.
     pub dir: &'a Path,
     /// The free space in `dir`, if it is known.
     pub free_bytes: &'a dyn Fn() -> Option<u64>,
-    /// The size of the engine's live data, from which the size of the file is estimated.
+    /// The current size of the engine's files.
+    pub engine_bytes: &'a dyn Fn() -> u64,
+    /// The size of the engine's live data.
     pub live_bytes: u64,
-    /// Without this, the database is streamed.
+    /// Without this, no temporary file is made.
     pub permit: Cell<Option<Arc<dyn Permit>>>,
+    /// [`SLOW_AFTER`] and [`STALL_TIMEOUT`], except in tests.
+    pub slow_after: Duration,
     pub stall_timeout: Duration,
     /// Polled for cancellation until the database is delivered. After that, dropping the database
     /// cancels the work.
@@ -122,36 +126,54 @@ pub struct Producer<'a> {
 }
 
 impl Producer<'_> {
-    /// Passes the database to `deliver`, and returns when `view` is no longer needed. A streamed
-    /// database is written after `deliver` returns, so another thread must read it.
+    /// Passes the database to `deliver`, and returns when `view` is no longer needed. The database
+    /// is written after `deliver` returns, so another thread must read it.
     ///
     /// # Errors
     /// Engine and I/O errors. If the database was already delivered, its reader gets the error too.
     pub fn run(&self, view: &dyn View, deliver: impl FnOnce(Database)) -> Result<(), WriteError> {
-        let needed = copy_bytes(self.live_bytes).saturating_add(RESERVE_BYTES);
-        let free = (self.free_bytes)();
-        if let Some(permit) = self.permit.take().filter(|_| free.is_none_or(|free| free >= needed))
-        {
-            let free = || if permit.is_revoked() { Some(0) } else { (self.free_bytes)() };
-            match spool(view, self.target, self.dir, &free, self.is_wanted) {
-                // The estimate was too low, or something else has taken the space.
-                Err(WriteError::Io(error))
-                    if matches!(
-                        error.kind(),
-                        ErrorKind::StorageFull | ErrorKind::QuotaExceeded
-                    ) => {}
-                spooled => {
-                    let permit = Some(permit);
-                    return spooled.map(|file| deliver(Database { permit, ..file.into() }));
-                }
-            }
+        let queue = Arc::<Queue>::default();
+        let mut writer = Writer::new(self, queue.clone());
+        let (layout, crc32c) = self.plan(view, &writer)?;
+        let size = layout.map_or(self.live_bytes, |layout| layout.bytes());
+        writer.expect(size);
+        deliver(Database {
+            form: self.form,
+            size,
+            crc32c,
+            queue: queue.clone(),
+            rest: Bytes::new(),
+        });
+        let written = match layout {
+            Some(layout) => with_tables(view, self.target, |it| layout.write(&mut writer, it)),
+            None => write_tables_head_last(view, self.target, &mut writer),
+        };
+        if let Err(error) = &written {
+            tracing::warn!(%error, "gave up streaming a snapshot");
         }
-        tracing::info!(
-            dir = %self.dir.display(),
-            "free-bytes" = free,
-            "needed-bytes" = needed,
-            "streaming a snapshot, because the disk has no room for a temporary copy"
-        );
-        stream::run(self, view, deliver)
+        queue.end(written.as_ref().map_err(ToString::to_string).copied());
+        written
     }
+
+    /// Makes the first pass, if the form needs one.
+    fn plan(
+        &self,
+        view: &dyn View,
+        writer: &Writer<'_>,
+    ) -> Result<(Option<Layout>, Option<u32>), WriteError> {
+        with_tables(view, self.target, |buckets| {
+            writer.watching(buckets, |buckets| match self.form {
+                Form::File => Ok((Some(Layout::plan(buckets, PAGE_BYTES)?), None)),
+                Form::FileWithChecksum => {
+                    let (layout, crc32c) = Layout::plan_with_crc32c(buckets, PAGE_BYTES)?;
+                    Ok((Some(layout), Some(crc32c)))
+                }
+                Form::HeadLast => Ok((None, None)),
+            })
+        })
+    }
+}
+
+fn receiver_gone() -> io::Error {
+    io::Error::other("its receiver is gone")
 }

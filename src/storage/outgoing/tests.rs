@@ -1,4 +1,4 @@
-use std::cell::Cell;
+use std::io::{ErrorKind, Read};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
@@ -7,18 +7,30 @@ use engine_memory::Memory;
 use quorate_core::bbolt::write_tables;
 
 use super::*;
+use crate::spool::RESERVE_BYTES;
 
 const MIB: u64 = 1 << 20;
+const FORMS: [Form; 3] = [Form::File, Form::FileWithChecksum, Form::HeadLast];
 
 /// Returns an engine with more data than a stream's queue holds, and with values both larger and
 /// smaller than a chunk.
 fn engine() -> Memory {
     let (engine, mut batch) = (Memory::default(), Batch::default());
-    for row in 0..40_usize {
-        batch.put(Table::Key, row.to_be_bytes().to_vec(), vec![row as u8; row * 5000]);
+    for row in 0..30_usize {
+        batch.put(Table::Key, row.to_be_bytes().to_vec(), vec![row as u8; row * 10_000]);
     }
     engine.commit(&batch, Durability::Durable).unwrap();
     engine
+}
+
+fn expected(form: Form) -> Vec<u8> {
+    let (engine, mut bytes) = (engine(), Vec::new());
+    let view = engine.view().unwrap();
+    match form {
+        Form::HeadLast => write_tables_head_last(&*view, ExportTarget::Member, &mut bytes).unwrap(),
+        _ => drop(write_tables(&*view, ExportTarget::Member, &mut bytes).unwrap()),
+    }
+    bytes
 }
 
 impl Permit for AtomicBool {
@@ -31,79 +43,150 @@ impl Permit for AtomicBool {
 fn producer(free_bytes: &dyn Fn() -> Option<u64>) -> Producer<'_> {
     Producer {
         target: ExportTarget::Member,
+        form: Form::File,
         dir: Path::new("/dev/null/snap"),
         free_bytes,
+        engine_bytes: &|| 0,
         live_bytes: 4 * MIB,
         permit: Cell::new(Some(Arc::new(AtomicBool::new(false)))),
+        slow_after: Duration::MAX,
         stall_timeout: Duration::MAX,
         is_wanted: &|| true,
     }
 }
 
-/// Checks the database that `producer` makes, and returns whether it was streamed.
-fn is_streamed(producer: &Producer<'_>) -> bool {
-    let (engine, mut expected, mut reader) = (engine(), Vec::new(), None);
-    let view = engine.view().unwrap();
-    let size = write_tables(&*view, producer.target, &mut expected).unwrap();
-    let check = move |mut db: Database| {
-        assert_eq!((db.size, db.crc32c), (size, crc32c::crc32c(&expected)));
-        let mut read = Vec::new();
-        db.read_to_end(&mut read).unwrap();
-        assert!(read == expected);
-        matches!(db.source, Source::Streamed(_))
-    };
-    producer.run(&*view, |db| reader = Some(thread::spawn(move || check(db)))).unwrap();
-    reader.unwrap().join().unwrap()
+/// Returns a producer that gives a reader no time.
+fn impatient<'a>(dir: &'a Path, free_bytes: &'a dyn Fn() -> Option<u64>) -> Producer<'a> {
+    let stall_timeout = Duration::from_millis(1);
+    Producer { dir, slow_after: Duration::ZERO, stall_timeout, ..producer(free_bytes) }
 }
 
-/// Reads nothing until `producer` has aborted, and then returns the reader's error.
-fn failure(producer: &Producer<'_>, on_delivery: impl FnOnce()) -> String {
-    let mut delivered = None;
+/// Reads nothing until `producer` has closed its view, and then returns what a reader gets.
+fn read_late(producer: &Producer<'_>, on_delivery: impl FnOnce()) -> Result<Vec<u8>, String> {
+    let (mut delivered, mut bytes) = (None, Vec::new());
     let result = producer.run(&*engine().view().unwrap(), |db| {
         delivered = Some(db);
         on_delivery();
     });
-    let error = delivered.unwrap().read_to_end(&mut Vec::new()).unwrap_err().to_string();
-    assert_eq!(error, result.unwrap_err().to_string());
-    error
+    let read = delivered.unwrap().read_to_end(&mut bytes).map_err(|error| error.to_string());
+    assert_eq!(read.as_ref().err(), result.err().map(|error| error.to_string()).as_ref());
+    read.map(|_| bytes)
 }
 
 #[test]
-fn a_database_is_spooled_only_if_the_reserve_stays_free() {
-    let (dir, needed) = (tempfile::tempdir().unwrap(), copy_bytes(4 * MIB) + RESERVE_BYTES);
-    for free in [None, Some(needed)] {
-        assert!(!is_streamed(&Producer { dir: dir.path(), ..producer(&|| free) }));
-    }
-    for free in [needed - 1, 90 * MIB, 0] {
-        assert!(is_streamed(&producer(&|| Some(free))));
+fn a_reader_that_keeps_up_needs_no_file() {
+    for form in FORMS {
+        let check = move |mut db: Database| {
+            let (expected, mut read) = (expected(form), Vec::new());
+            db.read_to_end(&mut read).unwrap();
+            assert!(read == expected);
+            let size = if form == Form::HeadLast { 4 * MIB } else { expected.len() as u64 };
+            let crc32c = (form == Form::FileWithChecksum).then(|| crc32c::crc32c(&expected));
+            assert_eq!((db.size, db.crc32c), (size, crc32c));
+        };
+        let (producer, mut reader) = (Producer { form, ..producer(&|| None) }, None);
+        let deliver = |db| reader = Some(thread::spawn(move || check(db)));
+        producer.run(&*engine().view().unwrap(), deliver).unwrap();
+        reader.unwrap().join().unwrap();
     }
 }
 
 #[test]
-fn a_temporary_file_needs_a_permit_until_it_is_read() {
+fn a_reader_that_pauses_keeps_no_view_open() {
+    let dir = tempfile::tempdir().unwrap();
+    for form in FORMS {
+        let producer = Producer { form, ..impatient(dir.path(), &|| None) };
+        assert!(read_late(&producer, || ()).unwrap() == expected(form));
+    }
+}
+
+#[test]
+fn a_reader_keeps_no_view_open_once_the_engine_has_grown() {
+    let (dir, size) = (tempfile::tempdir().unwrap(), Cell::new(4 * MIB));
+    let engine_bytes = &|| size.get();
+    let producer = Producer { dir: dir.path(), engine_bytes, ..producer(&|| None) };
+    let grow = || size.set(5 * MIB + writer::GROWTH_BYTES);
+    assert!(read_late(&producer, grow).unwrap() == expected(Form::File));
+}
+
+#[test]
+fn without_room_or_a_permit_a_stream_is_given_up_if_its_reader_stalls() {
+    let dir = tempfile::tempdir().unwrap();
+    let stalls = |producer: &Producer<'_>| {
+        let error = read_late(producer, || ()).err().unwrap();
+        assert!(error.contains("has stalled"), "{error}");
+    };
+    for free in [RESERVE_BYTES + MIB, 90 * MIB, 0] {
+        stalls(&impatient(dir.path(), &|| Some(free)));
+    }
+    for permit in [None, Some(Arc::new(AtomicBool::new(true)) as Arc<dyn Permit>)] {
+        stalls(&Producer { permit: Cell::new(permit), ..impatient(dir.path(), &|| None) });
+    }
+    assert!(read_late(&impatient(dir.path(), &|| Some(RESERVE_BYTES + 4 * MIB)), || ()).is_ok());
+}
+
+#[test]
+fn a_temporary_file_needs_its_permit_until_it_is_read() {
     let (dir, permit) = (tempfile::tempdir().unwrap(), Arc::new(AtomicBool::new(false)));
-    let with =
-        |permit| Producer { dir: dir.path(), permit: Cell::new(permit), ..producer(&|| None) };
-    assert!(is_streamed(&with(None)));
+    let producer =
+        Producer { permit: Cell::new(Some(permit.clone())), ..impatient(dir.path(), &|| None) };
     let mut spooled = None;
-    with(Some(permit.clone())).run(&*engine().view().unwrap(), |db| spooled = Some(db)).unwrap();
+    producer.run(&*engine().view().unwrap(), |db| spooled = Some(db)).unwrap();
+    let mut db = spooled.unwrap();
+    assert!(!db.is_revoked());
     permit.store(true, Ordering::Relaxed);
-    assert_eq!(spooled.unwrap().read_chunk(1).unwrap_err().kind(), ErrorKind::StorageFull);
-    assert!(is_streamed(&with(Some(permit))));
+    assert!(db.is_revoked());
+    assert_eq!(db.read_to_end(&mut Vec::new()).unwrap_err().kind(), ErrorKind::StorageFull);
+    drop(db);
+    assert_eq!(Arc::strong_count(&permit), 1);
 }
 
 #[test]
-fn a_spool_that_runs_out_of_room_becomes_a_stream() {
-    let (dir, checks) = (tempfile::tempdir().unwrap(), Cell::new(0));
-    let free = || Some(if checks.replace(checks.get() + 1) < 2 { u64::MAX } else { 100 * MIB });
-    assert!(is_streamed(&Producer { dir: dir.path(), ..producer(&free) }));
+fn a_steady_but_slow_reader_counts_as_slow() {
+    let slow_after = Duration::from_millis(250);
+    let read = move |mut db: Database| {
+        while let Ok(Some(_)) = db.read_chunk(1 << 20) {
+            thread::sleep(slow_after / 2);
+        }
+    };
+    let producer = Producer { slow_after, ..producer(&|| None) };
+    let result =
+        producer.run(&*engine().view().unwrap(), |db| drop(thread::spawn(move || read(db))));
+    assert!(result.unwrap_err().to_string().contains("snapshot in /dev/null/snap"));
 }
 
 #[test]
-fn a_stream_is_given_up_if_its_reader_stalls() {
-    let impatient = Producer { stall_timeout: Duration::from_millis(1), ..producer(&|| Some(0)) };
-    let error = failure(&impatient, || ());
-    assert!(error.contains("has stalled"), "{error}");
+fn a_temporary_file_that_runs_out_of_room_leaves_the_rest_to_the_stream() {
+    let (dir, checks) = (tempfile::tempdir().unwrap(), Cell::new(None));
+    let (start_reading, started) = std::sync::mpsc::channel();
+    // After eight chunks in memory, the ninth check finds the queue full, the tenth begins the
+    // file, and two chunks fit.
+    let free = || {
+        checks.set(checks.get().map(|checks: u32| checks + 1));
+        if checks.get() < Some(13) {
+            return Some(200 * MIB);
+        }
+        start_reading.send(()).ok();
+        Some(RESERVE_BYTES)
+    };
+    let producer = Producer { stall_timeout: Duration::MAX, ..impatient(dir.path(), &free) };
+    let mut reader = None;
+    let deliver = |mut db: Database| {
+        checks.set(Some(0));
+        reader = Some(thread::spawn(move || {
+            let mut bytes = Vec::new();
+            started.recv().unwrap();
+            db.read_to_end(&mut bytes).map(|_| bytes)
+        }));
+    };
+    producer.run(&*engine().view().unwrap(), deliver).unwrap();
+    assert!(reader.unwrap().join().unwrap().unwrap() == expected(Form::File));
+}
+
+#[test]
+fn a_temporary_file_that_cannot_be_made_names_its_directory() {
+    let error = read_late(&impatient(Path::new("/dev/null/snap"), &|| None), || ()).err().unwrap();
+    assert!(error.starts_with("write database: snapshot in /dev/null/snap: "), "{error}");
 }
 
 #[test]
@@ -111,10 +194,10 @@ fn a_stream_is_given_up_at_the_reserve_even_while_it_waits() {
     let (free, loss) = (Cell::new(100 * MIB), Cell::new(0));
     // The queue is full after eight checks, and the reserve is reached after ten.
     let shrinking = || Some(free.replace(free.get() - loss.get()));
-    let error = failure(&producer(&shrinking), || loss.set(3 * MIB));
+    let error = read_late(&producer(&shrinking), || loss.set(3 * MIB)).err().unwrap();
     assert!(error.contains("down to 70 MiB"), "{error}");
     for (free, reserve) in [(1000, 128), (200, 100), (90, 72), (3, 3)] {
-        assert_eq!(stream::reserve(free * MIB), reserve * MIB);
+        assert_eq!(writer::reserve(free * MIB), reserve * MIB);
     }
 }
 

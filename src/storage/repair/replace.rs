@@ -14,6 +14,7 @@ use quorate_proto::{raftpb, walpb};
 
 use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_parent, write_durably};
 use crate::index_file::IndexFile;
+use crate::install::InstallError;
 use crate::snap_dir::SnapError;
 use crate::times_file::TimesFile;
 use crate::wal::{self, InspectedWal, Wal, WalError, WalOptions};
@@ -25,7 +26,7 @@ pub const DAMAGED: &str = "damaged";
 /// separate disk. etcd skips names that end in `.tmp`.
 const DAMAGED_WAL: &str = "damaged.tmp";
 
-/// A peer's snapshot, whose database is in the snapshot directory.
+/// A peer's snapshot, whose data has been received.
 #[derive(Clone, Debug)]
 pub struct ReceivedCopy {
     pub cluster_id: ClusterId,
@@ -46,6 +47,8 @@ pub enum ReplaceError {
     Snapshots(#[from] SnapError),
     #[error(transparent)]
     Wal(#[from] WalError),
+    #[error(transparent)]
+    Install(#[from] InstallError),
 }
 
 impl DamagedDir {

@@ -9,6 +9,7 @@
 //! shows whether there are v2 keys, so a member cannot start without its snapshot even if there are
 //! none.
 
+mod receiver;
 mod scrub;
 
 use std::io;
@@ -19,7 +20,7 @@ use std::time::{Duration, Instant};
 use prost::encoding::encoded_len_varint;
 use quorate_proto::{raftpb, walpb};
 
-use self::scrub::checksum_name;
+pub use self::receiver::DbReceiver;
 pub use self::scrub::{DAMAGED_SNAPSHOT, checksum_index};
 use quorate_core::apply::StoredState;
 use quorate_core::bbolt::{ReadAt, Reader};
@@ -29,11 +30,9 @@ use quorate_core::snap::{
     place_of_data,
 };
 use quorate_core::types::{ClusterId, MemberId};
-use quorate_telemetry::metrics::Metrics;
 
 use super::FileError;
 use crate::disk::{DiskFile, OpenMode, SharedDisk, read_file};
-use crate::spool::SYNC_BYTES;
 
 /// Larger snapshot data is written in chunks that bypass the page cache. Otherwise the final fsync
 /// would flush all of it at once, and stall the WAL's fsyncs.
@@ -315,15 +314,6 @@ impl SnapDir {
         }))
     }
 
-    /// Starts receiving the database for the snapshot at `index`.
-    pub fn receive_db(&self, index: u64) -> Result<DbReceiver, SnapError> {
-        let aside = self.dir.join(format!("tmp.{}", db_name(index)));
-        let file =
-            self.disk.open(&aside, OpenMode::Truncate).map_err(FileError::at("create", &aside))?;
-        let (snaps, started) = (self.clone(), Instant::now());
-        Ok(DbReceiver { snaps, index, aside, file, at: 0, crc: 0, started, finished: false })
-    }
-
     /// The path of the database received for the snapshot at `index`, if it is there.
     pub fn received_db(&self, index: u64) -> Result<Option<PathBuf>, SnapError> {
         let path = self.dir.join(db_name(index));
@@ -331,27 +321,31 @@ impl SnapDir {
         Ok(there.then_some(path))
     }
 
-    /// Builds snapshot data from the membership in the database received for the snapshot at
-    /// `index`. From 3.8 on, etcd sends its snapshots without data.
-    pub fn data_of_db(&self, index: u64) -> Result<Vec<u8>, FileError> {
-        let path = self.dir.join(db_name(index));
+    /// Builds snapshot data from the membership in the database at `path`. From 3.8 on, etcd sends
+    /// its snapshots without data.
+    pub fn data_of_db(&self, path: &Path) -> Result<Vec<u8>, FileError> {
         let read = || {
-            let file = self.disk.open(&path, OpenMode::Read)?;
+            let file = self.disk.open(path, OpenMode::Read)?;
             let database = Reader::open(file).map_err(io::Error::other)?;
             let blank = Membership::new(ClusterId(0), MemberId(0), 0);
             let stored = StoredState::read(&database, blank).map_err(io::Error::other)?;
             Ok(V2Membership::from(&stored.members).to_v2_store())
         };
-        read().map_err(FileError::at("read the members in", &path))
+        read().map_err(FileError::at("read the members in", path))
     }
 
     /// Removes the received databases for snapshots below `index`, and their checksum files.
     /// Returns the removed databases.
     pub fn release_dbs(&self, index: u64) -> Result<Vec<PathBuf>, SnapError> {
+        self.remove_dbs(&|of| of < index)
+    }
+
+    /// Like [`SnapDir::release_dbs`], for the indexes that `is_unneeded` accepts.
+    pub fn remove_dbs(&self, is_unneeded: &dyn Fn(u64) -> bool) -> Result<Vec<PathBuf>, SnapError> {
         let mut removed = Vec::new();
         for name in self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))? {
             let database = parse_db_name(&name);
-            if database.or_else(|| checksum_index(&name)).is_some_and(|of| of < index) {
+            if database.or_else(|| checksum_index(&name)).is_some_and(is_unneeded) {
                 let path = self.dir.join(name);
                 self.disk.remove_file(&path).map_err(FileError::at("remove", &path))?;
                 removed.extend(database.map(|_| path));
@@ -446,76 +440,6 @@ fn write_all(
             return file.set_size(at + end.len() as u64);
         }
         begin = head.len() as u64;
-    }
-}
-
-/// Receives a database from the leader. Dropping the receiver unfinished removes the partial file.
-#[derive(Debug)]
-pub struct DbReceiver {
-    snaps: SnapDir,
-    index: u64,
-    aside: PathBuf,
-    file: Box<dyn DiskFile>,
-    at: u64,
-    crc: u32,
-    started: Instant,
-    finished: bool,
-}
-
-impl DbReceiver {
-    /// Appends `bytes` to the database.
-    pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapError> {
-        self.file.write_at(bytes, self.at).map_err(FileError::at("write", &self.aside))?;
-        self.crc = crc32c::crc32c_append(self.crc, bytes);
-        if self.at % SYNC_BYTES + bytes.len() as u64 >= SYNC_BYTES {
-            self.file.sync_data().map_err(FileError::at("sync", &self.aside))?;
-        }
-        self.at += bytes.len() as u64;
-        Ok(())
-    }
-
-    /// Bytes received so far.
-    pub fn size(&self) -> u64 {
-        self.at
-    }
-
-    /// Makes the database and its checksum file durable, and renames the database to its final
-    /// name.
-    pub fn finish(mut self) -> Result<PathBuf, SnapError> {
-        let (metrics, syncing) = (Metrics::global(), Instant::now());
-        self.file.sync_all().map_err(FileError::at("sync", &self.aside))?;
-        metrics.snap_db_fsync_seconds.record(syncing.elapsed());
-        let SnapDir { disk, dir } = &self.snaps;
-        let checksum = dir.join(checksum_name(self.index, self.crc));
-        disk.open(&checksum, OpenMode::WriteOrCreate)
-            .map_err(FileError::at("create", &checksum))?;
-        disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
-        let path = dir.join(db_name(self.index));
-        self.snaps.publish(&self.aside, &path)?;
-        metrics.snap_db_save_seconds.record(self.started.elapsed());
-        self.finished = true;
-        Ok(path)
-    }
-}
-
-/// `DbReceiver` is a writer, so that a download can be copied into it.
-impl io::Write for DbReceiver {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        DbReceiver::write(self, bytes).map_err(io::Error::other)?;
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        Ok(())
-    }
-}
-
-impl Drop for DbReceiver {
-    fn drop(&mut self) {
-        if !self.finished {
-            // If the file cannot be removed now, the next start removes it.
-            self.snaps.disk.remove_file(&self.aside).ok();
-        }
     }
 }
 
@@ -675,7 +599,7 @@ mod tests {
         drop(receiver);
         assert_eq!(
             mem.list(Path::new("/s")).unwrap(),
-            [db_name(7), checksum_name(7, crc32c::crc32c(b"new"))]
+            [db_name(7), scrub::checksum_name(7, crc32c::crc32c(b"new"))]
         );
     }
 

@@ -6,6 +6,7 @@
 //! counts. Neither a crash nor a concurrent reader can therefore see an intact database without its
 //! checksum.
 
+use std::ops::ControlFlow;
 use std::path::Path;
 
 use super::{PIECE, SnapDir, SnapError};
@@ -31,6 +32,17 @@ impl SnapDir {
     /// Whether the database for `index` is unchanged since it was received. A database received by
     /// etcd or an earlier release has no checksum, and always passes.
     pub fn db_is_intact(&self, index: u64, pace: &mut Pace<'_>) -> Result<bool, FileError> {
+        self.read_db(index, true, &mut |_, piece| pace(piece.len() as u64))
+    }
+
+    /// Like [`SnapDir::db_is_intact`], but passes each piece and its offset to `visit`. With
+    /// `evicts`, the file leaves the page cache afterwards.
+    pub fn read_db(
+        &self,
+        index: u64,
+        evicts: bool,
+        visit: &mut dyn FnMut(u64, &[u8]) -> ControlFlow<()>,
+    ) -> Result<bool, FileError> {
         let path = self.dir.join(db_name(index));
         let file = self.disk.open(&path, OpenMode::Read).map_err(FileError::at("open", &path))?;
         let mut names = self.disk.list(&self.dir).map_err(FileError::at("list", &self.dir))?;
@@ -39,13 +51,15 @@ impl SnapDir {
         loop {
             let read = file.read_at(&mut piece, at).map_err(FileError::at("read", &path))?;
             if read == 0 {
-                file.forget();
+                if evicts {
+                    file.forget();
+                }
                 return Ok(names.is_empty() || names.contains(&checksum_name(index, crc)));
             }
-            (at, crc) = (at + read as u64, crc32c::crc32c_append(crc, &piece[..read]));
-            if pace(read as u64).is_break() {
+            if visit(at, &piece[..read]).is_break() {
                 return Ok(true);
             }
+            (at, crc) = (at + read as u64, crc32c::crc32c_append(crc, &piece[..read]));
         }
     }
 

@@ -499,6 +499,10 @@ catalogue! {
         "Repairs of this data directory from a peer; kind is engine, diverged or wal.";
     last_repair: Gauge = "quorate_repair_last_timestamp_seconds", [], NONE,
         "Unix time of the last repair of this data directory; 0 if there was none.";
+    transfer_bytes: GaugeVec = "quorate_snapshot_transfer_bytes", ["direction", "peer"], NONE,
+        "Bytes so far of the snapshot or repair copy that is being sent to or received from a peer; 0 if there is none.";
+    transfer_size_bytes: GaugeVec = "quorate_snapshot_transfer_size_bytes", ["direction", "peer"], NONE,
+        "The size of that snapshot, which may be an estimate; 0 if there is none.";
     repair_copies: CounterVec = "quorate_repair_copies_sent_total", ["result"], NONE,
         "Copies of the data that damaged peers asked for; result is done or failed.";
 

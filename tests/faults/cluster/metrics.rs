@@ -50,6 +50,8 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_limit_last_refusal_timestamp_seconds", "tests/features/limits/file.rs"),
     ("quorate_wal_lag_seconds", "tests/features/maintenance/verdict.rs"),
     ("quorate_wal_unsynced_entries", "tests/faults/crash/ahead.rs"),
+    ("quorate_snapshot_transfer_bytes", "tests/faults/cluster/transfer.rs"),
+    ("quorate_snapshot_transfer_size_bytes", "tests/faults/cluster/transfer.rs"),
     ("quorate_disk_short", "tests/faults/space/cluster.rs"),
     ("quorate_disk_copy_room_bytes", "tests/faults/space/file_systems.rs"),
     ("quorate_disk_waiting", "tests/faults/space/cluster.rs"),

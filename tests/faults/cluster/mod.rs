@@ -25,3 +25,4 @@ mod refuse;
 mod snapshot;
 mod space;
 pub mod takeover;
+mod transfer;

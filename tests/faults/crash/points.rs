@@ -31,7 +31,7 @@ enum By {
     Nothing,
 }
 
-const POINTS: [(&str, By); 44] = [
+const POINTS: [(&str, By); 49] = [
     ("afterCommit", By::Writes),
     ("afterStartDBTxn", By::Writes),
     ("afterWritebackBuf", By::Writes),
@@ -74,6 +74,11 @@ const POINTS: [(&str, By); 44] = [
     ("raftBeforeSaveSnap", By::Snapshot),
     ("raftBeforeWALSaveSnaphot", By::Writes),
     ("raftDropHeartbeat", By::Nothing),
+    ("snapshotAfterWrite", By::Snapshot),
+    ("snapshotBeforePublish", By::Snapshot),
+    ("snapshotBeforeSend", By::Nothing),
+    ("snapshotBeforeStep", By::Snapshot),
+    ("snapshotBetweenRenames", By::Snapshot),
     ("walAfterSync", By::Writes),
     ("walBeforeSync", By::Writes),
 ];

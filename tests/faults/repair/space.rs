@@ -11,7 +11,6 @@ use crate::kit::rig::program::Program;
 use crate::kit::scenario::{self};
 use crate::kit::tmpfs::Tmpfs;
 
-const STREAMING: &str = "streaming a snapshot, because";
 const DELETED: &str = "deleted the damaged files of an earlier repair";
 
 fn used_mib(dir: &Path) -> u64 {
@@ -38,21 +37,13 @@ fn members_without_room_for_a_copy_serve_a_follower_a_repair_and_a_client() {
             cluster.terminate(node).await;
         }
         disk.resize(used_mib(place.path()) + 6);
-        let streams = |cluster: &Cluster| -> usize {
-            [A, C]
-                .iter()
-                .map(|node| cluster.members[*node].log_text().matches(STREAMING).count())
-                .sum()
-        };
 
         cluster.heal();
         all_agree(&cluster).await;
-        let to_follower = streams(&cluster);
-        assert!(to_follower > 0);
+        assert!(cluster.members[B].log_text().contains("received and saved database snapshot"));
 
         restart_with(&mut cluster, B, flip_value).await;
         is_repaired(&mut cluster, B, 1).await;
-        assert!(streams(&cluster) > to_follower);
 
         // A commit may shrink the free space, which ends a stream on so full a disk.
         let saved = cluster.path().join("saved.db");

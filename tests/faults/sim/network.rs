@@ -17,7 +17,7 @@ use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use parking_lot::Mutex;
 use quorate_config::Url;
-use quorate_core::bbolt::{ExportTarget, write_tables};
+use quorate_core::bbolt::{ExportTarget, write_tables, write_tables_head_last};
 use quorate_core::raft::{MSG_APP, MSG_PROP, MSG_SNAP, is_stamped_proposal};
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::progress::Report;
@@ -33,7 +33,8 @@ use quorate_server::peer::pipeline::PostError;
 use quorate_server::peer::raft_routes::refuse_message;
 use quorate_server::state::shared::Shared;
 use quorate_storage::export::write_snapshot;
-use quorate_storage::snap_dir::SnapDir;
+use quorate_storage::install::Installer;
+use quorate_storage::outgoing::Form;
 use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
@@ -78,7 +79,7 @@ struct Flight {
     posted: bool,
     message: raftpb::Message,
     /// The database that a snapshot comes with.
-    database: Option<Vec<u8>>,
+    database: Option<(Form, Vec<u8>)>,
     /// What the sender's progress ledger says of the receiver.
     report: Option<Report>,
     claim: Claim,
@@ -110,7 +111,7 @@ pub struct Port {
     pub at: usize,
     pub url: Url,
     pub raft: Addr<RaftActor>,
-    pub snapshots: SnapDir,
+    pub installer: Installer,
     pub shared: Arc<Shared>,
     pub net: Arc<PeerContext>,
     pub ledger_keeper: Arc<LedgerKeeper>,
@@ -378,7 +379,12 @@ impl Network {
 
     /// Sends a message; one that is lost at once is answered by false. `sender` may pass it on for
     /// another member.
-    fn send(&self, sender: &Shared, message: raftpb::Message, database: Option<Vec<u8>>) -> bool {
+    fn send(
+        &self,
+        sender: &Shared,
+        message: raftpb::Message,
+        database: Option<(Form, Vec<u8>)>,
+    ) -> bool {
         let claim = sender.claim();
         let (sender, report) = (sender.member_id, sender.report_of(MemberId(message.to)));
         let mut state = self.state.lock();
@@ -561,13 +567,11 @@ fn deliver(flight: Flight, from: Option<&Port>, target: Option<&Port>) -> Delive
         .filter(|port| port.ledger_keeper.check_sender(MemberId(sender), claim, report).is_ok());
     let mut ok = target.is_some();
     if let Some(port) = target {
-        if let Some(database) = database {
-            let index = message.snapshot.as_ref().and_then(|s| s.metadata.as_ref());
-            let index = index.map_or(0, |metadata| metadata.index);
+        if let Some(((form, database), snapshot)) = database.zip(message.snapshot.as_ref()) {
             // A full or broken disk refuses it, as the handler would.
             ok = port
-                .snapshots
-                .receive_db(index)
+                .installer
+                .receive(snapshot, form)
                 .is_ok_and(|mut file| file.write(&database).is_ok() && file.finish().is_ok());
         }
         if ok {
@@ -606,12 +610,15 @@ impl Wire {
             let mut database = Vec::new();
             let now = shared.published.load();
             let v2_at = |index| shared.v2_at(index);
-            let written = write_snapshot(&*now.engine, &now.members, &v2_at, |view| {
-                write_tables(view, ExportTarget::Member, &mut database)
+            // A third of the snapshots come as from etcd.
+            let form = if now.applied.0.is_multiple_of(3) { Form::File } else { Form::HeadLast };
+            let written = write_snapshot(&*now.engine, &now.members, &v2_at, |view| match form {
+                Form::HeadLast => write_tables_head_last(view, ExportTarget::Member, &mut database),
+                _ => write_tables(view, ExportTarget::Member, &mut database).map(drop),
             });
             let (snapshot, _) =
                 written.map_err(|error| shared.exit.report_if_damage(&error)).ok()?;
-            Some((snapshot, database))
+            Some((snapshot, (form, database)))
         };
         ctx.spawn(made.into_actor(self).map(move |made, this, _| {
             let to = MemberId(message.to);

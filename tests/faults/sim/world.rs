@@ -291,7 +291,7 @@ impl World {
             }
             // Such a finding is not about the files that the next process opens.
             Event::Found(_) if has_moved => {}
-            Event::Withdrawn(_) | Event::Ended(_) if has_moved => {
+            Event::Withdrawn(_) | Event::Restarts | Event::Ended(_) if has_moved => {
                 self.count("member ended by a mount");
                 self.crash(at, false);
             }
@@ -305,6 +305,11 @@ impl World {
                 self.count("damage found while running");
                 self.crash(at, false);
                 self.execute(at, Some(finding));
+            }
+            Event::Restarts => {
+                self.count("restart for a snapshot");
+                self.crash(at, false);
+                self.execute(at, None);
             }
             Event::RepairBegun => self.repair_begun.notify_waiters(),
             Event::Repaired(kind) => judge::repair(self, at, kind)?,

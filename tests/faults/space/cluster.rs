@@ -6,7 +6,6 @@ use std::time::Instant;
 
 use futures_util::future::join_all;
 
-use super::take_space;
 use crate::features::migration::doctor::wait_for_problem;
 use crate::features::migration::{ctl, must};
 use crate::kit::manual::command;
@@ -119,41 +118,6 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         drop(cluster);
         drop(disks);
     });
-}
-
-#[test]
-fn a_follower_with_room_for_only_two_copies_installs_a_snapshot() {
-    needs::require!(Slow);
-    // The space that `fjall` takes meanwhile depends on its background threads.
-    for engine in ["redb", "bbolt", "lmdb"] {
-        rig::run(async {
-            let engine = format!("--engine={engine}");
-            let flags = [&engine, "--snapshot-count=10", "--snapshot-catchup-entries=5"];
-            // Neither the WAL nor the reserve file can then make enough room.
-            let kept = ["--max-wals=0", "--disk-reserve-bytes=8388608"];
-            let options = Options::default().with(&flags).with(&kept);
-            let mut cluster = Cluster::prepare(Program::Quorate, 3, options);
-            let data = cluster.members[0].data.clone();
-            let Some(disk) = Tmpfs::mount(&data, 600) else { return };
-            cluster.heal();
-            cluster.wait_ready().await;
-            cluster.let_lead(1).await;
-            for n in 0..600 {
-                cluster.client(0).put(&format!("k{n}"), vec![1; 100_000]).await.unwrap();
-            }
-            cluster.terminate(0).await;
-            fill(&cluster.client(1), 100, 10).await;
-            // The received database takes 60 MB, and leaves room for half of a new engine.
-            take_space(&data.join("other"), 95_000_000);
-            cluster.run_until(0, "restarting to make room for the snapshot").await;
-            cluster.wait_serving(0).await;
-            assert!(cluster.members[0].log_text().contains("no room for two engines"));
-            let [own, leader] = [0, 1].map(|node| cluster.client(node));
-            assert_eq!(own.revision().await.unwrap(), leader.revision().await.unwrap());
-            drop(cluster);
-            drop(disk);
-        });
-    }
 }
 
 #[test]

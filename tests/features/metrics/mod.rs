@@ -73,6 +73,8 @@ fn touch_all(m: &Metrics) {
     m.scrub_bytes.with(&["wal"]).increment(1);
     m.scrub_damage.with(&["wal"]).increment(1);
     m.repairs.with(&["wal"]).increment(1);
+    m.transfer_bytes.with(&["send", "b"]).set(0);
+    m.transfer_size_bytes.with(&["send", "b"]).set(0);
     m.repair_copies.with(&["done"]).increment(1);
 }
 

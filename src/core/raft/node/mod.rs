@@ -411,6 +411,12 @@ impl Node {
         self.settle();
     }
 
+    /// Whether the WAL may have recorded a received snapshot at `index`, or is about to. The data
+    /// of any other snapshot that was stepped is not needed.
+    pub fn may_need_snapshot(&self, index: Index) -> bool {
+        index.0 <= self.received.max(self.start_index)
+    }
+
     /// Reports whether the snapshot sent to `id` arrived.
     pub fn report_snapshot(&mut self, id: MemberId, ok: bool) {
         let status = if ok { SnapshotStatus::Finish } else { SnapshotStatus::Failure };

@@ -8,7 +8,7 @@ use quorate_core::policy::durability::DurabilityPolicy;
 use quorate_core::types::Index;
 use quorate_core::v2::Store;
 use quorate_proto::raftpb;
-use quorate_storage::install::InstallError;
+use quorate_storage::install::{self, InstallError};
 
 use super::Applier;
 use crate::actors::compactor::StoreReplaced;
@@ -41,10 +41,10 @@ impl Applier {
         // Parse the v2 store before replacing the engine, in case the snapshot is corrupt.
         let mut v2 = Store::of_snapshot(snapshot)?;
         failpoint!("applyBeforeOpenSnapshot");
-        let engine = self.deps.installer.install(snapshot)?;
+        let install::Installed { engine, store } = self.deps.installer.install(snapshot)?;
         tracing::info!("applySnapshot: opened snapshot backend");
         failpoint!("applyAfterOpenSnapshot");
-        let mut restored = self.machine.replaced_by(&*engine.view()?)?;
+        let mut restored = self.machine.replaced_with(&*engine.view()?, store)?;
         v2.correct_members(&restored.machine.members);
         restored.machine.v2 = v2;
         self.v2.end();

@@ -5,15 +5,17 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use actix::prelude::*;
 use bytes::Bytes;
-use engine_api::EngineError;
+use engine_api::{Engine, EngineError};
 use engine_shared::files::free_bytes;
+use failpoint::failpoint;
 use futures_util::{Stream, stream};
 use quorate_core::bbolt::ExportTarget;
 use quorate_storage::export::{ExportError, ExportedSnapshot, produce_snapshot};
-use quorate_storage::outgoing::{Database, Permit, Producer, STALL_TIMEOUT};
+use quorate_storage::outgoing::{Database, Form, Permit, Producer, SLOW_AFTER, STALL_TIMEOUT};
 use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
@@ -21,7 +23,7 @@ use crate::runtime::spawn::{blocking, blocks_here};
 use crate::state::shared::{PublishedState, Shared, SpaceClaim};
 
 /// Exports a snapshot for a peer. It includes at least all entries that were applied before this
-/// call. The temporary file is created in `dir`, and is removed on failure.
+/// call. If the peer is slow, a temporary file is created in `dir`.
 ///
 /// The engine need not be synced, because this member's WAL has all of the exported entries, and
 /// the receiver syncs its copy.
@@ -29,25 +31,20 @@ pub async fn export(
     shared: &Arc<Shared>,
     applier: &Addr<Applier>,
     dir: &Path,
+    form: Form,
 ) -> Result<ExportedSnapshot, ExportError> {
     let dir = dir.to_path_buf();
     let (deliver, delivery) = oneshot::channel();
     let claim = shared.claim_snapshot().await;
     let producing = with_flushed(shared, applier, move |shared, now, is_wanted| {
-        with_producer(
-            ExportTarget::Member,
-            &dir,
-            shared.sizes().live,
-            claim,
-            is_wanted,
-            |producer| {
-                let v2_at = |index| shared.v2_at(index);
-                let deliver = |exported| drop(deliver.send(exported));
-                produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
-            },
-        )
+        let order = Order { target: ExportTarget::Member, form, dir: &dir, claim, is_wanted };
+        with_producer(&*now.engine, order, |producer| {
+            let v2_at = |index| shared.v2_at(index);
+            let deliver = |exported| drop(deliver.send(exported));
+            produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
+        })?
     });
-    // If the database is streamed, the producer keeps running after this returns.
+    // The producer keeps running after this returns.
     let exported = tokio::select! {
         biased;
         Err(error) = producing => return Err(error),
@@ -56,31 +53,53 @@ pub async fn export(
     if shared.exit.failed() { Err(ExportError::Stopped) } else { Ok(exported) }
 }
 
-/// Calls `work` with a producer that checks the free space in `dir`. Without a `claim`, it streams.
+/// What a [`Producer`] is to make.
+pub struct Order<'a> {
+    pub target: ExportTarget,
+    pub form: Form,
+    /// The directory for a temporary file, which is made only with a `claim`.
+    pub dir: &'a Path,
+    pub claim: Option<SpaceClaim>,
+    pub is_wanted: &'a dyn Fn() -> bool,
+}
+
+/// Calls `work` with a producer that watches `engine` and the free space.
+///
+/// # Errors
+/// If the engine cannot tell its size.
 pub fn with_producer<T>(
-    target: ExportTarget,
-    dir: &Path,
-    live_bytes: u64,
-    claim: Option<SpaceClaim>,
-    is_wanted: &dyn Fn() -> bool,
+    engine: &dyn Engine,
+    Order { target, form, dir, claim, is_wanted }: Order<'_>,
     work: impl FnOnce(&Producer<'_>) -> T,
-) -> T {
-    // In the simulator, report the free space as unknown. A simulation must not depend on the real
-    // disk, and has no second thread to read a streamed database.
-    let free_bytes = &|| free_bytes(dir).filter(|_| !blocks_here());
-    let claim = if blocks_here() { Some(SpaceClaim::default()) } else { claim };
-    let permit = Cell::new(claim.map(|claim| Arc::new(claim) as Arc<dyn Permit>));
-    let stall_timeout = STALL_TIMEOUT;
-    work(&Producer { target, dir, free_bytes, live_bytes, permit, stall_timeout, is_wanted })
+) -> Result<T, EngineError> {
+    // A simulation must not depend on the real disk, and has no second thread to read a database
+    // while it is made.
+    let (claim, slow_after) = match blocks_here() {
+        true => (Some(SpaceClaim::default()), Duration::ZERO),
+        false => (claim, SLOW_AFTER),
+    };
+    Ok(work(&Producer {
+        target,
+        form,
+        dir,
+        free_bytes: &|| free_bytes(dir).filter(|_| !blocks_here()),
+        engine_bytes: &|| engine.size().unwrap_or(0),
+        live_bytes: engine.size_in_use()?,
+        permit: Cell::new(claim.map(|claim| Arc::new(claim) as Arc<dyn Permit>)),
+        slow_after,
+        stall_timeout: STALL_TIMEOUT,
+        is_wanted,
+    }))
 }
 
 /// Reads `db` in chunks of `bytes`, on the blocking pool.
 pub fn chunks(db: Database, bytes: usize) -> impl Stream<Item = io::Result<Bytes>> + Send {
     stream::try_unfold(db, move |mut db| async move {
-        if db.remaining() == 0 {
-            return Ok(None);
-        }
-        blocking(move || db.read_chunk(bytes).map(|chunk| Some((chunk, db)))).await?
+        let read = move || {
+            failpoint!("snapshotBeforeSend");
+            db.read_chunk(bytes).map(|chunk| Some((chunk?, db)))
+        };
+        blocking(read).await?
     })
 }
 
@@ -133,7 +152,7 @@ mod tests {
     use std::io::Read;
     use std::ops::{Bound, ControlFlow};
     use std::process;
-    use std::time::{Duration, Instant};
+    use std::time::Instant;
 
     use engine_api::{Table, View};
     use quorate_core::bbolt::{Reader, write_tables};
@@ -207,7 +226,8 @@ mod tests {
         actix::System::new().block_on(async {
             let dir = tempfile::tempdir().expect("a directory");
             let mut rig = filled(dir.path()).await;
-            let mut exported = export(&rig.shared, &rig.applier, dir.path()).await.unwrap();
+            let mut exported =
+                export(&rig.shared, &rig.applier, dir.path(), Form::File).await.unwrap();
             let last = rig.last();
             // Entries that are applied after the export must not appear in the file.
             rig.requests(vec![put("later", "4")]);
@@ -264,15 +284,8 @@ mod tests {
         actix::System::new().block_on(async {
             let dir = tempfile::tempdir().expect("a directory");
             let rig = Rig::start(dir.path(), false);
-            let refused = export(&rig.shared, &rig.applier, dir.path()).await;
+            let refused = export(&rig.shared, &rig.applier, dir.path(), Form::File).await;
             assert!(matches!(refused, Err(ExportError::Empty)), "{refused:?}");
-            let missing = dir.path().join("missing");
-            let mut rig = rig;
-            rig.found();
-            rig.applied().await;
-            let refused = export(&rig.shared, &rig.applier, &missing).await.unwrap_err();
-            let expected = format!("write database: snapshot in {}: ", missing.display());
-            assert!(refused.to_string().starts_with(&expected), "{refused}");
         });
     }
 
@@ -282,7 +295,8 @@ mod tests {
         actix::System::new().block_on(async {
             let dir = tempfile::tempdir().expect("a directory");
             let rig = filled(dir.path()).await;
-            let mut exported = export(&rig.shared, &rig.applier, dir.path()).await.unwrap();
+            let mut exported =
+                export(&rig.shared, &rig.applier, dir.path(), Form::File).await.unwrap();
             let path = dir.path().join("sent.db");
             std::io::copy(&mut exported.db, &mut File::create(&path).unwrap()).unwrap();
             let etcdctl = |args: &[&str]| {

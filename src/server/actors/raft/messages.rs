@@ -77,6 +77,11 @@ pub struct AwaitSynced(pub Index, pub oneshot::Sender<()>);
 #[rtype(result = "()")]
 pub struct Step(pub Vec<raftpb::Message>);
 
+/// A `MsgSnap` whose data is on disk. The reply says whether that data may be needed.
+#[derive(Message)]
+#[rtype(result = "bool")]
+pub struct StepSnapshot(pub raftpb::Message);
+
 /// The last message to this peer could not be delivered.
 #[derive(Message, Clone, Copy, PartialEq, Eq, Debug)]
 #[rtype(result = "()")]

@@ -59,7 +59,7 @@ use retention::Retention;
 pub use messages::{
     AdvanceTicks, Applied, AwaitApplied, AwaitSynced, ChangeConf, ConfChangeCheck, ConfChanged,
     DropWaiters, EndQuarantine, GetAppends, GetStatus, HoldLog, LeaderProposals, Link, Requests,
-    SaveCommit, SnapshotDone, Step, TransferLeader, Unreachable, VersionLowered,
+    SaveCommit, SnapshotDone, Step, StepSnapshot, TransferLeader, Unreachable, VersionLowered,
 };
 
 /// Triggers `drive`. Actix delivers it once the mailbox is empty.

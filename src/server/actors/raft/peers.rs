@@ -5,11 +5,11 @@ use std::time::Duration;
 use actix::prelude::*;
 use quorate_core::raft::{MSG_PROP, MSG_SNAP};
 use quorate_core::repair::Finding;
-use quorate_core::types::MemberId;
+use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
 use quorate_telemetry::logging::rate_limit::Seldom;
 
-use super::{GetAppends, RaftActor, Step, Unreachable};
+use super::{GetAppends, RaftActor, Step, StepSnapshot, Unreachable};
 use crate::actors::invariants::debug_uphold;
 use crate::actors::peer_messages::Send;
 use crate::state::replication_stats::AppendStats;
@@ -88,6 +88,17 @@ impl Handler<Step> for RaftActor {
             }
         }
         self.drive_soon(ctx);
+    }
+}
+
+impl Handler<StepSnapshot> for RaftActor {
+    type Result = bool;
+
+    fn handle(&mut self, StepSnapshot(message): StepSnapshot, ctx: &mut Self::Context) -> bool {
+        let metadata = message.snapshot.as_ref().and_then(|snapshot| snapshot.metadata.as_ref());
+        let index = Index(metadata.map_or(0, |metadata| metadata.index));
+        Handler::<Step>::handle(self, Step(vec![message]), ctx);
+        self.node.may_need_snapshot(index)
     }
 }
 

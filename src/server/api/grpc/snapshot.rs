@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_config::duration::GoDuration;
 use quorate_core::bbolt::{ExportTarget, Sha};
 use quorate_proto::etcdserverpb as pb;
-use quorate_storage::outgoing::Database;
+use quorate_storage::outgoing::{Database, Form};
 use quorate_storage::sha::FastSha;
 use quorate_telemetry::metrics::InFlight;
 use rustc_hash::FxHashMap;
@@ -18,7 +18,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
-use crate::actors::applier::snapshot_export::with_producer;
+use crate::actors::applier::snapshot_export::{Order, with_producer};
 use crate::member::Member;
 use crate::runtime::spawn::blocking;
 use crate::status;
@@ -26,8 +26,8 @@ use crate::status;
 /// The maximum number of snapshot bytes in one message.
 const CHUNK: usize = 32 * 1024;
 
-/// The maximum number of snapshots in progress. Each needs a thread, plus either a temporary file
-/// or a second thread.
+/// The maximum number of snapshots in progress. Each needs a thread that hashes and sends, and
+/// another that reads the engine, until a slow client's snapshot is in a temporary file.
 const SNAPSHOTS_MAX: usize = 8;
 /// The maximum number of running or waiting snapshots for one connection.
 const SNAPSHOTS_OF_CONNECTION_MAX: usize = 2;
@@ -123,9 +123,7 @@ impl Snapshots {
         let (sink, started) = (chunks.clone(), Instant::now());
         let db = gather(member.clone(), self.dir.clone(), move || !sink.is_closed()).await?;
         let sending = blocking(move || {
-            let io = |error: std::io::Error| {
-                Status::unknown(format!("snapshot in {}: {error}", self.dir.display()))
-            };
+            let io = |error: std::io::Error| Status::unknown(format!("snapshot: {error}"));
             let size = db.size;
             if member.is_damaged() {
                 return Err(status::damaged());
@@ -134,7 +132,11 @@ impl Snapshots {
             let version = version.unwrap_or_default();
             // Start the stall timer only now, because the client had nothing to read before.
             *slot.sending.last_progress.lock() = Some(Instant::now());
-            if !send_chunks(db, version, &chunks, &slot.sending).map_err(io)? {
+            let sent = send_chunks(db, version, &chunks, &slot.sending);
+            if sent.is_err() && member.is_damaged() {
+                return Err(status::damaged());
+            }
+            if !sent.map_err(io)? {
                 return if slot.sending.ended.load(Ordering::Acquire) {
                     Err(status::budget_exceeded())
                 } else {
@@ -195,12 +197,12 @@ async fn gather(
     let producing = blocking(move || {
         let engine = member.now().engine.clone();
         let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
-        let live_bytes = engine.size_in_use().map_err(|error| member.engine_error(&error))?;
         let view = engine.view().map_err(|error| member.engine_error(&error))?;
-        with_producer(ExportTarget::Client, &dir, live_bytes, claim, &is_wanted, |producer| {
-            producer.run(&*view, |db| drop(deliver.send(db)))
-        })
-        .map_err(|error| member.engine_error(&error))
+        let (target, form) = (ExportTarget::Client, Form::File);
+        let order = Order { target, form, dir: &dir, claim, is_wanted: &is_wanted };
+        with_producer(&*engine, order, |producer| producer.run(&*view, |db| drop(deliver.send(db))))
+            .map_err(|error| member.engine_error(&error))?
+            .map_err(|error| member.engine_error(&error))
     });
     match delivery.await {
         Ok(db) => Ok(db),
@@ -217,15 +219,14 @@ fn send_chunks(
     chunks: &mpsc::Sender<Result<pb::SnapshotResponse, Status>>,
     sending: &Transfer,
 ) -> std::io::Result<bool> {
-    let (runtime, permit) = (tokio::runtime::Handle::current(), db.permit());
-    let revoked = async || {
-        let Some(permit) = &permit else { return std::future::pending().await };
-        while !permit.is_revoked() {
+    let runtime = tokio::runtime::Handle::current();
+    let revoked = async |db: &Database| {
+        while !db.is_revoked() {
             tokio::time::sleep(SNAPSHOT_POLL).await;
         }
         sending.ended.store(true, Ordering::Release);
     };
-    let send = |blob, remaining_bytes| {
+    let send = |db: &Database, blob, remaining_bytes| {
         let chunk =
             pb::SnapshotResponse { header: None, remaining_bytes, blob, version: version.clone() };
         let sent = match chunks.try_send(Ok(chunk)) {
@@ -235,43 +236,35 @@ fn send_chunks(
                 tokio::select! {
                     sent = chunks.send(chunk) => sent.is_ok(),
                     () = sending.ending.notified() => false,
-                    () = revoked() => false,
+                    () = revoked(db) => false,
                 }
             }),
         };
         *sending.last_progress.lock() = Some(Instant::now());
         sent
     };
-    let mut sha = FastSha::default();
-    while db.remaining() > 0 {
-        let blob = db.read_chunk(CHUNK)?;
+    let (mut sha, mut remaining) = (FastSha::default(), db.size);
+    while let Some(blob) = db.read_chunk(CHUNK)? {
         sha.add(&blob);
-        if !send(blob, db.remaining()) {
+        remaining = remaining.saturating_sub(blob.len() as u64);
+        if !send(&db, blob, remaining) {
             return Ok(false);
         }
     }
-    Ok(send(Bytes::copy_from_slice(&sha.end()), 0))
+    Ok(send(&db, Bytes::copy_from_slice(&sha.end()), 0))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{Seek, Write};
-
-    use quorate_storage::spool::SpoolFile;
-
     use super::*;
 
     #[tokio::test]
-    async fn a_backup_that_changes_on_disk_ends_before_its_digest() {
-        let mut file = tempfile::tempfile().unwrap();
-        file.write_all(&[7; 100]).unwrap();
+    async fn a_backup_that_cannot_be_read_ends_before_its_digest() {
         let slot = Snapshots::new(PathBuf::new()).enter().await;
-        for (written, expected) in [([7; 100], (true, 2)), ([8; 100], (false, 0))] {
-            file.rewind().unwrap();
+        let files = [Ok(Bytes::from_static(&[7; 100])), Err("changed on disk".to_owned())];
+        for (file, expected) in files.into_iter().zip([(true, 2), (false, 0)]) {
             let (sink, chunks) = mpsc::channel(2);
-            let crc = crc32c::crc32c(&written);
-            let db = SpoolFile { file: file.try_clone().unwrap(), size: 100, crc32c: crc };
-            let sent = send_chunks(db.into(), String::new(), &sink, &slot.sending);
+            let sent = send_chunks(Database::of_file(file), String::new(), &sink, &slot.sending);
             assert_eq!((sent.is_ok(), chunks.len()), expected);
         }
     }

@@ -39,7 +39,7 @@ use quorate_telemetry::metrics::Metrics;
 use crate::admission::memory_budget::{self, Account, Budget};
 use crate::runtime::spawn::task;
 use crate::scheduler::Scheduler;
-use crate::socket::{ConnectionScoped, DetachedSocket, Security};
+use crate::socket::{AcceptedConnection, ConnectionScoped, DetachedSocket, Security};
 
 /// How a listener treats its connections.
 #[derive(Clone, Copy, Debug)]
@@ -101,6 +101,24 @@ pub struct Workers {
     connections: Arc<Connections>,
     connections_max: usize,
     budget: Arc<Budget>,
+    bulk: Option<Bulk>,
+}
+
+/// A thread for the connections that begin with one of some requests.
+#[derive(Clone)]
+struct Bulk {
+    thread: ArbiterHandle,
+    /// The method and path of each request.
+    requests: &'static [&'static str],
+}
+
+impl Bulk {
+    /// Whether `opened` belongs on the thread. Returns `None` if it fails or stays silent.
+    async fn takes(&self, opened: &mut AcceptedConnection, silence: Duration) -> Option<bool> {
+        let longest = self.requests.iter().map(|request| request.len()).max().unwrap_or(0);
+        let first = tokio::time::timeout(silence, opened.stream.peek(longest)).await.ok()?.ok()?;
+        Some(self.requests.iter().any(|request| first.starts_with(request.as_bytes())))
+    }
 }
 
 impl Workers {
@@ -116,7 +134,17 @@ impl Workers {
                 calls_max(connections_max),
                 Metrics::global(),
             ),
+            bulk: None,
         }
+    }
+
+    /// Serves a connection on `thread` if its first bytes are one of `requests`.
+    pub fn with_bulk_thread(
+        self,
+        thread: ArbiterHandle,
+        requests: &'static [&'static str],
+    ) -> Self {
+        Workers { bulk: Some(Bulk { thread, requests }), ..self }
     }
 
     /// Makes the connections share the memory budget of a member's `scheduler`.
@@ -158,24 +186,38 @@ impl Workers {
         // The account always has room for one request of the maximum size, even as JSON.
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
+        let (bulk, silence) = (self.bulk.clone(), options.handshake_timeout());
         self.threads[thread].spawn(async move {
             // A local task may hold values that are not `Send`.
             task(async move {
-                match socket.attach() {
-                    Ok((socket, remote)) => {
-                        // The handshake runs here, so that it blocks no other connection. Its
-                        // future is boxed, because it needs more memory than an idle connection,
-                        // and that memory is then freed afterwards.
-                        let opened =
-                            Box::pin(security.open(socket, remote, options.handshake_timeout()));
-                        if let Some(opened) = unless_ended(opened, &account, stop.clone()).await {
-                            let kept = ConnectionScoped(held.clone());
-                            connection::serve(opened, served, account, kept, options, stop).await;
-                        }
+                let (socket, remote) = match socket.attach() {
+                    Ok(attached) => attached,
+                    Err(error) => return tracing::debug!(%error, "lost a connection at once"),
+                };
+                // The handshake runs here, so that it blocks no other connection. Its future is
+                // boxed, because it needs more memory than an idle connection, and that memory is
+                // then freed afterwards.
+                let opening = Box::pin(async {
+                    let mut opened = security.open(socket, remote, silence).await?;
+                    let Some(bulk) = bulk else { return Some((opened, None)) };
+                    let thread = bulk.takes(&mut opened, silence).await?.then_some(bulk.thread);
+                    Some((opened, thread))
+                });
+                let Some((mut opened, thread)) =
+                    unless_ended(opening, &account, stop.clone()).await
+                else {
+                    return;
+                };
+                let kept = ConnectionScoped(held.clone());
+                let Some(thread) = thread else {
+                    return connection::serve(opened, served, account, kept, options, stop).await;
+                };
+                thread.spawn_fn(move || match opened.stream.move_here() {
+                    Ok(()) => {
+                        task(connection::serve(opened, served, account, kept, options, stop));
                     }
                     Err(error) => tracing::debug!(%error, "lost a connection at once"),
-                }
-                drop(held);
+                });
             });
         });
     }

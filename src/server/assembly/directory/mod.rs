@@ -36,7 +36,7 @@ use quorate_storage::FileError;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::index_file::IndexFile;
 use quorate_storage::initial_log::{InitialLog, is_of_restore};
-use quorate_storage::install::{InstallError, Installer, OpenEngine};
+use quorate_storage::install::{InstallError, Installed, Installer, OpenEngine};
 use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use quorate_storage::repair::is_read_error;
 use quorate_storage::snap_dir::{SnapDir, SnapError};
@@ -187,6 +187,7 @@ pub fn installer(
     let alone = options.clone().alone();
     let open: OpenEngine = Arc::new(move |dir| engine.open(dir, &options));
     Ok(Installer::new(disk.clone(), snapshots.clone(), home, open, server_version())
+        .with_overhead(engine.overhead())
         .with_open_alone(Arc::new(move |dir| engine.open(dir, &alone))))
 }
 
@@ -253,11 +254,8 @@ pub fn read_directory(
             recovered.start.index(),
         )?;
     }
-    // A persistent engine already contains the database of the snapshot that it starts from, so
-    // that file can be deleted too.
-    let needed = recovered.start.index() + u64::from(member_storage.installer.is_persistent());
-    member_storage.snapshots.release_dbs(needed)?;
     log::check_length(config, state.applied(), &recovered)?;
+    member_storage.installer.discard_all_at(recovered.start.index(), state.applied().0)?;
     if state.applied().0 > 0 {
         state.repair_members(config, &snapshot, &recovered.entries)?;
     }
@@ -403,8 +401,8 @@ impl State {
     }
 
     /// Reloads the state machine after the engine's content has changed.
-    fn reread(&mut self) -> Result<(), DirectoryError> {
-        let restored = self.machine.replaced_by(&*self.engine.view()?)?;
+    fn reread(&mut self, store: Option<restore::RestoredStore>) -> Result<(), DirectoryError> {
+        let restored = self.machine.replaced_with(&*self.engine.view()?, store)?;
         (self.machine, self.unfinished) = (restored.machine, restored.unfinished);
         Ok(())
     }
@@ -432,13 +430,15 @@ impl State {
             );
             return Err(Finding::new(DamageKind::Engine, cause).into());
         }
+        // The install may need the space of other snapshots.
+        installer.discard_if(&|of| of != index)?;
         let State { engine, machine, unfinished, has_storage_version, .. } = self;
         // The old engine is closed so that its files can be removed.
         drop(engine);
-        let engine = installer.install_alone(snapshot)?;
+        let Installed { engine, store } = installer.install_alone(snapshot)?;
         let mut state =
             State { engine, machine, unfinished, has_storage_version, saved_index: None };
-        state.reread()?;
+        state.reread(store)?;
         tracing::info!(
             "snapshot-index" = index,
             "applied-index" = state.applied().0,
@@ -467,7 +467,7 @@ impl State {
                 })?;
         if !membership_repair.batch.is_empty() {
             self.engine.commit(&membership_repair.batch, Durability::Durable)?;
-            self.reread()?;
+            self.reread(None)?;
         }
         if let Some(members) = &membership_repair.members {
             tracing::warn!(

@@ -33,6 +33,7 @@ pub struct DiskState {
     limits_deletes: AtomicBool,
     is_reserve_used_up: AtomicBool,
     copy_room: Mutex<Option<u64>>,
+    snapshot_room: Mutex<Option<u64>>,
     overlay: Mutex<Overlay>,
     /// The time by which the running engine commit should have finished.
     commit_due: Mutex<Option<Uptime>>,
@@ -67,6 +68,7 @@ impl DiskState {
         self.limits_deletes.store(deletes.is_some(), Ordering::Relaxed);
         self.is_reserve_used_up.store(deletes.is_some_and(|it| !it.has_reserve), Ordering::Relaxed);
         *self.copy_room.lock() = judgement.copy_room;
+        *self.snapshot_room.lock() = judgement.snapshot_room;
         self.change_notice(|notice| {
             notice.is_short = judgement.is_short;
             notice.may_lift = judgement.may_lift;
@@ -93,6 +95,11 @@ impl DiskState {
     /// See [`Judgement::copy_room`].
     pub fn copy_room(&self) -> Option<u64> {
         *self.copy_room.lock()
+    }
+
+    /// See [`Judgement::snapshot_room`].
+    pub fn snapshot_room(&self) -> Option<u64> {
+        *self.snapshot_room.lock()
     }
 
     pub fn overlay(&self) -> Overlay {

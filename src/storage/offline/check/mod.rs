@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 
 use self::engine::EngineFiles;
 use super::backend::engine_of;
-use super::directory::consistency::{Consistency, DataDir, check_consistency};
+use super::directory::consistency::{Consistency, DataDir, check_consistency, has_received_engine};
 use super::directory::source::lock_shared;
 use crate::FileError;
 use crate::disk::{Disk, OsDisk};
@@ -137,7 +137,10 @@ pub fn check(
         check_engine(dir, &wal, start.as_ref(), job, isolate, &mut report)?;
     } else if let Some(start) = start {
         let missing = "there are no files of an engine";
-        if start.index() == 0 || snapshots_of(dir).received_db(start.index())?.is_some() {
+        if start.index() == 0
+            || has_received_engine(dir, start.index())
+            || snapshots_of(dir).received_db(start.index())?.is_some()
+        {
             report.notes.push(format!("{missing}; the next start fills one from snapshot and WAL"));
             check_start(dir, &wal, &start, 0, &mut report);
         } else {
@@ -244,7 +247,11 @@ fn check_start(dir: &Path, wal: &Path, start: &walpb::Snapshot, applied: u64, re
     if let Err(error) = check_newest_snapshot(&snapshots, wal, start, applied, report) {
         report.problem(error, repair_remedy());
     }
-    if start.index() > applied {
+    if start.index() > applied && has_received_engine(dir, start.index()) {
+        let note =
+            "a received engine was not checked; the next start puts it in the old one's place";
+        report.notes.push(note.to_owned());
+    } else if start.index() > applied {
         let cause = snapshots.scrub_db(start.index(), &mut unpaced);
         if let Some(cause) = cause.unwrap_or_else(|error| Some(error.to_string())) {
             report.problem(cause, repair_remedy());

@@ -34,12 +34,20 @@ pub struct Consistency {
     /// The voters and learners according to the engine, and according to the snapshot and the WAL,
     /// if the two differ.
     pub mended: Option<(Votes, Votes)>,
+    /// Whether a received engine takes the place of this one.
+    pub is_superseded: bool,
 }
 
 /// Finds the snapshot for a WAL snapshot record. The second argument lists all valid snapshot
 /// records.
 pub type FindSnapshot<'f> =
     dyn Fn(&walpb::Snapshot, &[walpb::Snapshot]) -> Result<raftpb::Snapshot, OfflineError> + 'f;
+
+/// Whether `dir` has an engine that was built for the snapshot at `index`, and waits for a start.
+pub fn has_received_engine(dir: &Path, index: u64) -> bool {
+    let mut homes = engine_built_in::ALL.iter().filter_map(|engine| engine.home(dir));
+    homes.any(|home| crate::install::received_engine(&home, index).exists())
+}
 
 /// Compares the tables in `view` with the WAL and the snapshots of `place`.
 ///
@@ -66,7 +74,8 @@ pub fn check_consistency(
     let log = wal::read(&OsDisk, wal, wal::newest)?;
     let begin = log.start.index();
     let received = dir.join("member").join("snap").join(db_name(begin));
-    if begin > applied && !received.exists() {
+    let is_superseded = begin > applied && has_received_engine(dir, begin);
+    if begin > applied && !received.exists() && !is_superseded {
         return Err(refused(format!("begins behind the snapshot at {begin}")));
     }
     if applied > log.last_index {
@@ -78,6 +87,7 @@ pub fn check_consistency(
         waiting: log.last_index - applied,
         changes: Batch::default(),
         mended: None,
+        is_superseded,
     };
     if applied > 0 && begin <= applied {
         let membership_repair =

@@ -202,7 +202,7 @@ pub fn install(data: &[u8]) {
     let disk = Arc::new(MemDisk::new());
     let installer = Installer::new(disk, snaps, None, open, SERVER);
     bounded(data, 1024, || {
-        let Ok(engine) = installer.install(&snapshot) else { return };
+        let Ok(engine) = installer.install(&snapshot).map(|it| it.engine) else { return };
         let view = engine.view().unwrap();
         if let Ok(restored) = StateMachine::restore(&*view, membership(), TTL_MIN, SERVER) {
             assert_eq!(Some(restored.machine.members.conf_state()), conf_state);

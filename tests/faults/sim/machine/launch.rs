@@ -19,13 +19,14 @@ use quorate_server::peer::context::{self, Dial, PeerContext, RaftHandle};
 use quorate_server::peer::hashkv::HashClient;
 use quorate_server::peer::ledger::{self, LedgerKeeper};
 use quorate_server::peer::questions;
-use quorate_server::peer::snapshot::{FromEngine, Snapshots};
+use quorate_server::peer::snapshot::Snapshots;
 use quorate_server::repair::donor::{self, Donor};
 use quorate_server::runtime::exit::{Exit, Reason};
+use quorate_server::runtime::spawn::Aside;
 use quorate_server::runtime::spawn::{Mailbox, Threads};
 use quorate_server::state::shared::{PublishedState, Shared};
+use quorate_storage::install::Installer;
 use quorate_storage::repair::Marks;
-use quorate_storage::snap_dir::SnapDir;
 use quorate_telemetry::metrics::Metrics;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -72,7 +73,7 @@ impl Start {
         let (has_resumed, hard_state) = (found.saved_index.is_some(), found.recovered.hard_state);
         let index = node.last_index();
         let log_end = Position { term: node.term_at(index).unwrap_or_default(), index };
-        let snapshots = storage.snapshots.clone();
+        let installer = storage.installer.clone();
         let disk = storage.disk.clone();
         let StartedMember { access, actors, .. } =
             assembly::start(config, storage, found, node, parts, &mut loops);
@@ -85,7 +86,7 @@ impl Start {
             log_end: index,
         };
 
-        let net = self.net(&checks, snapshots.clone(), ledger_keeper.clone());
+        let net = self.net(&checks, installer.clone(), ledger_keeper.clone());
         let actor = Wire {
             network: self.network.clone(),
             net: net.clone(),
@@ -100,6 +101,7 @@ impl Start {
             actors: actors.clone(),
             dialer: dialer.clone(),
             dir: std::env::temp_dir(),
+            thread: Aside::default(),
         };
         let router = questions(access.clone())
             .merge(ledger::router(ledger_keeper.clone()))
@@ -138,7 +140,7 @@ impl Start {
             at,
             url,
             raft,
-            snapshots,
+            installer,
             shared: shared.clone(),
             net,
             ledger_keeper,
@@ -210,15 +212,10 @@ impl Start {
     fn net(
         &self,
         checks: &Checks,
-        snapshots: SnapDir,
+        installer: Installer,
         ledger_keeper: Arc<LedgerKeeper>,
     ) -> Arc<PeerContext> {
         let Checks { shared, actors, .. } = checks;
-        let from_engine = FromEngine {
-            shared: shared.clone(),
-            applier: actors.applier.clone(),
-            snapshots: snapshots.clone(),
-        };
         let links = context::Dependencies {
             cluster_id: shared.cluster_id,
             local: shared.member_id,
@@ -232,6 +229,7 @@ impl Start {
             raft: RaftHandle {
                 link: actors.raft.clone().recipient(),
                 step: actors.raft.clone().recipient(),
+                step_snapshot: actors.raft.clone().recipient(),
                 unreachable: actors.raft.clone().recipient(),
                 snapshot_done: actors.raft.clone().recipient(),
             },
@@ -239,7 +237,12 @@ impl Start {
             exit: shared.exit.clone(),
             metrics: Metrics::global(),
             ledger_keeper: Some(ledger_keeper),
-            snapshots: Snapshots::new(Box::new(from_engine), snapshots),
+            snapshots: Snapshots::of_member(
+                shared,
+                actors.applier.clone(),
+                installer,
+                Aside::default(),
+            ),
             members: shared.published.load().members.clone(),
         };
         PeerContext::new(links, context::Options { read_timeout: Duration::from_secs(5) })
@@ -298,9 +301,7 @@ async fn end(
         Reason::Failed { part, error } if !checks.exit.is_damaged() => {
             Event::Ended(StartError::Failed(format!("{part} failed: {error}")))
         }
-        Reason::NoRoomForSnapshot => {
-            Event::Ended(StartError::Failed("no room for a snapshot".to_owned()))
-        }
+        Reason::NoRoomForSnapshot => Event::Restarts,
         _ => {
             events.borrow_mut().push(Event::Found(record()));
             checks.member.withdraw().await;

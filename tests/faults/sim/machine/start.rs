@@ -49,6 +49,8 @@ pub enum Event {
     Started(Rc<Process>),
     /// The member has recorded its finding and handed leadership over. It executes itself again.
     Withdrawn(Finding),
+    /// The member executes itself again, to make room for a snapshot.
+    Restarts,
     Ended(StartError),
 }
 
@@ -166,7 +168,7 @@ impl Start {
         let deps = repair::Dependencies {
             config: self.config.clone(),
             disk: self.pinned.clone(),
-            home: Some(Home::own(PathBuf::from(ENGINE_DIR))),
+            installer: installer(self.pinned.clone(), self.engines.clone(), self.is_unchecked),
             wal: self.wal,
             dialer: self.dialer.clone(),
             token: self.random.u64(..),
@@ -255,14 +257,19 @@ pub(super) fn storage(
     wal: WalOptions,
     now: Timestamp,
 ) -> Result<MemberStorage, DirectoryError> {
-    let (snapshots, files) = (SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?, disk.clone());
+    let snapshots = SnapDir::open(disk.clone(), Path::new(SNAP_DIR))?;
+    let installer = installer(disk.clone(), shelf, is_unchecked);
+    Ok(MemberStorage { disk, snapshots, installer, wal, now })
+}
+
+fn installer(disk: SharedDisk, shelf: Shelf, is_unchecked: bool) -> Installer {
+    let (snapshots, files) = (SnapDir::at(disk.clone(), Path::new(SNAP_DIR)), disk.clone());
     let open: OpenEngine = Arc::new(move |dir| {
         let engine = shelf.open(&files, dir)?;
         if is_unchecked { Ok(engine) } else { checked(engine) }
     });
     let home = Some(Home::own(PathBuf::from(ENGINE_DIR)));
-    let installer = Installer::new(disk.clone(), snapshots.clone(), home, open, server_version());
-    Ok(MemberStorage { disk, snapshots, installer, wal, now })
+    Installer::new(disk, snapshots, home, open, server_version())
 }
 
 fn failed(error: impl std::error::Error + 'static) -> StartError {
