@@ -23,6 +23,16 @@ const FRAME_BYTES: usize = 1 << 20;
 /// A snapshot up to this size stays in memory.
 pub const MEMORY_BYTES: u64 = 8 << 20;
 
+/// The rows of one frame.
+pub type Payload = (Table, Vec<u8>);
+
+/// Runs `read`, and passes each payload that it gives to its callback to `encode`, in order and
+/// possibly on another thread. The callback and `encode` return false to stop.
+pub type Pipeline = fn(
+    read: &mut dyn FnMut(&mut dyn FnMut(Payload) -> bool),
+    encode: &mut (dyn FnMut(Payload) -> bool + Send),
+);
+
 enum Part {
     Memory(Bytes),
     File { at: u64, bytes: usize, crc32c: u32 },
@@ -60,32 +70,22 @@ impl SnapshotWriter {
         view: &dyn View,
         dir: &Path,
         is_wanted: &dyn Fn() -> bool,
+        pipeline: Pipeline,
     ) -> Result<(), WriteError> {
         dir.clone_into(&mut self.dir);
-        let mut rows = Vec::with_capacity(2 * FRAME_BYTES);
-        for table in Table::ALL {
-            let mut written = Ok(());
-            let scanned =
-                view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-                    Rows::append(&mut rows, key, value);
-                    if rows.len() >= FRAME_BYTES.min(self.part_bytes) {
-                        written = match is_wanted() {
-                            true => self.frame(table.name(), &rows),
-                            false => Err(io::Error::other("the snapshot is no longer needed")),
-                        };
-                        rows.clear();
-                    }
-                    if written.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
-                });
-            let bucket = table.name().into();
-            scanned.map_err(|error| WriteError::Source { bucket, source: Box::new(error) })?;
-            written?;
-            if !rows.is_empty() {
-                self.frame(table.name(), &rows)?;
-                rows.clear();
-            }
-        }
-        Ok(())
+        let (frame_bytes, mut read, mut encoded) =
+            (FRAME_BYTES.min(self.part_bytes), Ok(()), Ok(()));
+        pipeline(
+            &mut |pass_on| {
+                read = read_frames(view, frame_bytes, &mut |rows| is_wanted() && pass_on(rows));
+            },
+            &mut |(table, rows)| {
+                encoded = self.frame(table.name(), &rows);
+                encoded.is_ok()
+            },
+        );
+        encoded?;
+        read
     }
 
     /// Adds `v2`, the JSON of the v2 API's state. `point`, `engine` and `ttl_min` go into the
@@ -154,6 +154,32 @@ impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         drop(self.file.take().map(|(file, _)| DeferredDelete::new(file)));
     }
+}
+
+/// Passes the rows of `view` to `pass_on` in payloads of about `frame_bytes`, until that returns
+/// false.
+fn read_frames(
+    view: &dyn View,
+    frame_bytes: usize,
+    pass_on: &mut dyn FnMut(Payload) -> bool,
+) -> Result<(), WriteError> {
+    for table in Table::ALL {
+        let (mut rows, mut goes_on) = (Vec::new(), true);
+        let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+            Rows::append(&mut rows, key, value);
+            if rows.len() >= frame_bytes {
+                let next = Vec::with_capacity(frame_bytes + frame_bytes / 8);
+                goes_on = pass_on((table, std::mem::replace(&mut rows, next)));
+            }
+            if goes_on { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        });
+        let bucket = table.name().into();
+        scanned.map_err(|error| WriteError::Source { bucket, source: Box::new(error) })?;
+        if !goes_on || !(rows.is_empty() || pass_on((table, rows))) {
+            return Err(io::Error::other("the snapshot is no longer needed").into());
+        }
+    }
+    Ok(())
 }
 
 /// A snapshot that waits for its upload.

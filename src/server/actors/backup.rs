@@ -34,6 +34,7 @@ use quorate_storage::export::write_snapshot;
 
 use crate::actors::applier::Applier;
 use crate::actors::applier::snapshot_export::with_flushed;
+use crate::runtime::spawn::hand_over;
 use crate::state::shared::{Shared, SpaceClaim};
 
 /// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
@@ -239,7 +240,7 @@ impl Source for MemberSource {
                         let time = shared.unix_ms();
                         let goes_on =
                             || is_wanted() && !shared.exit.failed() && !claim.is_revoked();
-                        writer.tables(view, &dir, &goes_on)?;
+                        writer.tables(view, &dir, &goes_on, hand_over)?;
                         let revision = stored_revision(view).map_err(|error| {
                             WriteError::Source { bucket: b"key".to_vec(), source: Box::new(error) }
                         })?;
