@@ -114,7 +114,7 @@ pub struct Cost {
 pub struct Report {
     steps: BTreeMap<Step, Outcome>,
     pub cost: Vec<Cost>,
-    /// The warnings that the member would log at startup.
+    /// The warnings that the member would log at startup, and one about its disk.
     pub warnings: Vec<String>,
     /// The documented differences from etcd that affect this cluster.
     pub differences: Vec<String>,
@@ -184,7 +184,7 @@ impl Report {
             lines.push(row([cost.server, &memory, &size(cost.database_bytes), &start]));
         }
         for (heading, items) in [
-            ("Warnings about the settings:", &self.warnings),
+            ("Warnings:", &self.warnings),
             (
                 "Differences that touch this cluster (docs/differences.md has all):",
                 &self.differences,

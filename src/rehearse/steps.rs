@@ -74,6 +74,22 @@ pub fn run(
     Ok(rehearsal.report)
 }
 
+/// A received snapshot leaves this much free, with the default reserve.
+const SNAPSHOT_KEEPS: u64 = 16 << 20;
+
+/// Returns a warning if a member with `free` bytes on its disk would refuse a snapshot of `bytes`.
+fn snapshot_warning(bytes: u64, free: u64) -> Option<String> {
+    let room = free.saturating_sub(SNAPSHOT_KEEPS);
+    (bytes > room).then(|| {
+        format!(
+            "the member could not take a snapshot, which it needs if it falls behind: that takes {}, \
+             and the disk of its data directory has room for {}",
+            size(bytes),
+            size(room)
+        )
+    })
+}
+
 fn no_endpoints() -> Stop {
     not_made("needs a running member: give --endpoints")
 }
@@ -133,6 +149,10 @@ impl<'a> Rehearsal<'a> {
         let keys = self.live.and_then(|live| live.gauge("etcd_debugging_mvcc_keys_total"));
         let memory = BACKLOG_BYTES as u64 + bytes / 8 + keys.map_or(bytes / 2, |it| it * KEY_BYTES);
         let disk = bytes + bytes / 4;
+        if let Ok((directories, _)) = &self.files {
+            let free = engine_shared::files::free_bytes(&directories.data);
+            self.report.warnings.extend(free.and_then(|free| snapshot_warning(bytes, free)));
+        }
         if let Some(live) = self.live {
             let (cli, version) = (self.cli, &live.first_status.version);
             let load = [
@@ -295,5 +315,20 @@ impl<'a> Rehearsal<'a> {
         Ok(format!(
             "etcd {version} started after Quorate, and has the same keys at revision {revision}"
         ))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_disk_without_room_for_a_second_copy_gets_a_warning() {
+        assert_eq!(snapshot_warning(340 << 20, 356 << 20), None);
+        let warning = snapshot_warning(340 << 20, 316 << 20).unwrap();
+        assert!(
+            warning.contains("takes 356 MB") && warning.contains("room for 315 MB"),
+            "{warning}"
+        );
     }
 }

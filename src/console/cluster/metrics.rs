@@ -104,6 +104,30 @@ pub(super) struct Signs {
     pub would_found_alone: bool,
     pub has_backup_rival: bool,
     pub limits: Limits,
+    pub transfers: Vec<Transfer>,
+}
+
+/// A snapshot that a member sends or receives.
+pub(super) struct Transfer {
+    /// `None` if the member receives it.
+    pub to: Option<Id>,
+    pub bytes: f64,
+    pub size: f64,
+}
+
+impl Transfer {
+    fn read(page: &Page<'_>) -> Vec<Self> {
+        let sizes = page.named("quorate_snapshot_transfer_size_bytes").iter();
+        let transfers = sizes.filter(|size| size.value > 0.0).filter_map(|size| {
+            let (direction, peer) = (size.label("direction"), size.label("peer"));
+            let mut all = page.named("quorate_snapshot_transfer_bytes").iter();
+            let bytes =
+                all.find(|it| it.label("direction") == direction && it.label("peer") == peer)?;
+            let to = Id::parse(peer?).filter(|_| direction == Some("send"));
+            Some(Transfer { to, bytes: bytes.value, size: size.value })
+        });
+        transfers.collect()
+    }
 }
 
 /// The limits by prefix, user and address. etcd and 0.4.0 have none.
@@ -328,6 +352,7 @@ impl Metrics {
                 holds_version: is_set("quorate_cluster_version_held"),
                 has_backup_rival: is_set("quorate_backup_rival_histories"),
                 limits: Limits::read(&page),
+                transfers: Transfer::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
                 would_found_alone: is_set("quorate_would_found_alone"),
             },

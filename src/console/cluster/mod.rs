@@ -16,7 +16,7 @@ mod test_support;
 mod top;
 mod trends;
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Endpoint;
 use serde::Serialize;
@@ -195,6 +195,22 @@ impl Cluster {
 
     fn name_of(&self, id: Id) -> String {
         self.member(id).map_or_else(|| format!("member {id}"), Member::called)
+    }
+
+    /// Returns a sentence for each member that is receiving a snapshot, with its progress.
+    pub fn transfers(&self) -> Vec<String> {
+        let mut by_receiver = BTreeMap::new();
+        for member in &self.members {
+            for transfer in member.metrics.iter().flat_map(|it| &it.signs.transfers) {
+                by_receiver.insert(transfer.to.unwrap_or(member.id), transfer);
+            }
+        }
+        let describe = |(id, transfer): (Id, &metrics::Transfer)| {
+            let percent = (100.0 * transfer.bytes / transfer.size).floor().min(99.0);
+            let (name, size) = (self.name_of(id), transfer.size / problems::MIB);
+            format!("{name} has {percent} % of a snapshot of {size:.0} MiB")
+        };
+        by_receiver.into_iter().map(describe).collect()
     }
 
     pub fn voters(&self) -> impl Iterator<Item = &Member> {

@@ -120,7 +120,8 @@ impl Observer {
                 (Answer::No(reasons), _) if now >= deadline => {
                     return Err(Unmet(reasons.iter().map(|it| printable(it)).collect()));
                 }
-                (Answer::No(reasons), _) => {
+                (Answer::No(mut reasons), found) => {
+                    reasons.extend(found.iter().flat_map(Cluster::transfers));
                     let text = printable(&reasons.join("; "));
                     if last_printed.0.elapsed() >= TELL_EVERY && last_printed.1 != text {
                         tell(format_args!("waiting: {text}"));

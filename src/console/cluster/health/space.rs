@@ -19,6 +19,8 @@ const FEW_INODES: f64 = 100.0;
 /// A member that does not report its room for a copy leaves half of this free during a
 /// defragmentation, or half of all free space.
 const COPY_KEEPS: f64 = 64.0 * MIB;
+/// A received snapshot leaves this much free, with the default reserve.
+const SNAPSHOT_KEEPS: f64 = 16.0 * MIB;
 const DATA_DISK: &str = "The disk of its data";
 const WAL_DISK: &str = "The disk of its WAL (--wal-dir)";
 /// Large stores need a longer timeout than the default of `ctl`.
@@ -55,7 +57,30 @@ fn lacks_inodes(disk: &Disk) -> Option<(&'static str, f64)> {
 fn can_defragment((member, status): (&Member, &Status)) -> bool {
     let Some(disk) = member.metrics.as_ref().and_then(|it| it.signs.disk) else { return true };
     let estimate = disk.data.free - disk.data.free.min(COPY_KEEPS) / 2.0;
-    status.db_size_in_use as f64 <= disk.copy_room.unwrap_or(estimate)
+    // The releases that report their room defragment this engine table by table.
+    let engine = member.metrics.as_ref().and_then(|it| it.engine.as_deref());
+    (engine == Some("fjall") && disk.copy_room.is_some())
+        || status.db_size_in_use as f64 <= disk.copy_room.unwrap_or(estimate)
+}
+
+fn is_short(member: &Member) -> bool {
+    member.metrics.as_ref().and_then(|it| it.signs.disk).is_some_and(|disk| disk.is_short)
+}
+
+/// Returns a warning if `member` would refuse the snapshot of another voter.
+fn lacks_room_for_snapshot(cluster: &Cluster, member: &Member) -> Option<Problem> {
+    let room = (member.metrics.as_ref()?.signs.disk?.data.free - SNAPSHOT_KEEPS).max(0.0);
+    // etcd sends its whole file, and Quorate its live bytes. Each counts the same for its quota.
+    let sent = |other: &Member| other.metrics.as_ref()?.gauges.get("quotaUsedBytes").copied();
+    let senders = cluster.voters().filter(|other| other.id != member.id);
+    let needed = senders.filter_map(sent).reduce(f64::max).filter(|needed| *needed > room)?;
+    let advice = format!(
+        "It needs one if it falls behind, as after a reboot. That takes {}, and its disk has room \
+         for {}. Remove other files from the disk, or enlarge it.",
+        mib(needed),
+        mib(room)
+    );
+    Some(warning(format!("{} could not take a snapshot", member.called()), advice).of(member))
 }
 
 /// Returns the advice for a full disk that no change of the store would relieve.
@@ -314,6 +339,12 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
     };
     let unknown = cluster.inside().filter(is_unknown).map(|(member, _)| member);
     evidence.unknown_for("no quota is reported by", unknown);
+    // A member that is short of space has a graver problem.
+    for (member, _) in cluster.inside().filter(|(member, _)| !is_short(member)) {
+        if let Some(problem) = lacks_room_for_snapshot(cluster, member) {
+            evidence.refute(problem);
+        }
+    }
     for (member, status) in cluster.inside() {
         let (name, usage) = (member.called(), Usage::of(member, status));
         if member.waits_for_space() {

@@ -222,6 +222,37 @@ fn disk_remedy(volumes: [u64; 3], [file, in_use]: [i64; 2], more: &str) -> (Stri
 }
 
 #[test]
+fn a_member_without_room_for_a_snapshot_gets_a_warning() {
+    for (live_mib, is_warned) in [(1900_u64, false), (2100, true)] {
+        let mut cluster = sound(3, &format!("quorate_db_live_bytes {}", live_mib << 20));
+        let (size, free) = (9000_u64 << 20, 2000_u64 << 20);
+        let page = format!(
+            "quorate_db_live_bytes 0\nquorate_disk_room_bytes {free}\n\
+             quorate_disk_size_bytes{{dir=\"data\"}} {size}\nquorate_disk_free_bytes{{dir=\"data\"}} {free}"
+        );
+        cluster.members[1].metrics = Some(Metrics::read(&page));
+        cluster.judge();
+        let found = cluster.problems.iter().find(|it| it.title == "m2 could not take a snapshot");
+        let figures = "takes 2100 MiB, and its disk has room for 1984 MiB";
+        assert_eq!(found.map(|it| it.advice.contains(figures)), is_warned.then_some(true));
+    }
+}
+
+#[test]
+fn a_transfer_is_known_from_its_sender_or_its_receiver() {
+    let lines = |labels: &str, bytes: u64, size: u64| {
+        format!(
+            "quorate_snapshot_transfer_bytes{{{labels}}} {bytes}\nquorate_snapshot_transfer_size_bytes{{{labels}}} {size}\n"
+        )
+    };
+    let page = lines("direction=\"send\",peer=\"2\"", 0, 0)
+        + &lines("direction=\"send\",peer=\"3\"", 50 << 20, 200 << 20)
+        + &lines("direction=\"receive\",peer=\"2\"", 8 << 20, 8 << 20);
+    let expected = ["m1 has 99 % of a snapshot of 8 MiB", "m3 has 25 % of a snapshot of 200 MiB"];
+    assert_eq!(sound(3, &page).transfers(), expected);
+}
+
+#[test]
 fn the_remedy_for_a_full_disk_names_that_disk_and_only_commands_that_work() {
     let compacted = |at| format!("etcd_debugging_mvcc_compact_revision {at}");
     let inodes = "quorate_disk_free_inodes{dir=\"data\"} 3".to_owned();
