@@ -82,7 +82,7 @@ fn snapshot_warning(bytes: u64, free: u64) -> Option<String> {
     let room = free.saturating_sub(SNAPSHOT_KEEPS);
     (bytes > room).then(|| {
         format!(
-            "the member could not take a snapshot, which it needs if it falls behind: that takes {}, \
+            "the member would lack room to receive a snapshot, which it needs if it falls behind: that takes {}, \
              and the disk of its data directory has room for {}",
             size(bytes),
             size(room)

@@ -345,9 +345,12 @@ fn judge_by_peers(members: &mut [Member]) {
     for member in members.iter_mut().filter(|member| member.state != State::Up) {
         let note = member.note.take().unwrap_or_default();
         (member.state, member.note) = match (connected.contains(&member.id), member.state) {
-            (true, _) => {
-                (State::Unknown, Some(format!("it is connected to its peers, but {note}")))
-            }
+            (true, _) => (
+                State::Unknown,
+                Some(format!(
+                    "it is connected to its peers, but {note}. If it has just started, its log says what it waits for, such as room for a snapshot"
+                )),
+            ),
             (false, State::Down) => (State::Down, Some(note)),
             (false, _) => {
                 (State::Down, Some("no member that answers is connected to it".to_owned()))

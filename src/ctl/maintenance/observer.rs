@@ -120,8 +120,10 @@ impl Observer {
                 (Answer::No(reasons), _) if now >= deadline => {
                     return Err(Unmet(reasons.iter().map(|it| printable(it)).collect()));
                 }
-                (Answer::No(mut reasons), found) => {
-                    reasons.extend(found.iter().flat_map(Cluster::transfers));
+                (Answer::No(reasons), found) => {
+                    // A member answers nobody until it has its snapshot.
+                    let transfers = Vec::from_iter(found.iter().flat_map(Cluster::transfers));
+                    let reasons = if transfers.is_empty() { reasons } else { transfers };
                     let text = printable(&reasons.join("; "));
                     if last_printed.0.elapsed() >= TELL_EVERY && last_printed.1 != text {
                         tell(format_args!("waiting: {text}"));

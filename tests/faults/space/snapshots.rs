@@ -131,7 +131,11 @@ fn a_snapshot_that_cannot_fit_is_refused_and_the_member_says_what_it_lacks() {
             })
             .await;
             take_space(&other, store_mib() * MIB * 9 / 10);
-            wait_for_problem(&cluster.client_ports(), "", "m2 could not take a snapshot");
+            wait_for_problem(
+                &cluster.client_ports(),
+                "",
+                "m2 has little room to receive a snapshot",
+            );
             drop(cluster);
         });
     }

@@ -76,11 +76,14 @@ fn lacks_room_for_snapshot(cluster: &Cluster, member: &Member) -> Option<Problem
     let needed = senders.filter_map(sent).reduce(f64::max).filter(|needed| *needed > room)?;
     let advice = format!(
         "It needs one if it falls behind, as after a reboot. That takes {}, and its disk has room \
-         for {}. Remove other files from the disk, or enlarge it.",
+         for about {}. Remove other files from the disk, or enlarge it.",
         mib(needed),
         mib(room)
     );
-    Some(warning(format!("{} could not take a snapshot", member.called()), advice).of(member))
+    Some(
+        warning(format!("{} has little room to receive a snapshot", member.called()), advice)
+            .of(member),
+    )
 }
 
 /// Returns the advice for a full disk that no change of the store would relieve.

@@ -232,8 +232,11 @@ fn a_member_without_room_for_a_snapshot_gets_a_warning() {
         );
         cluster.members[1].metrics = Some(Metrics::read(&page));
         cluster.judge();
-        let found = cluster.problems.iter().find(|it| it.title == "m2 could not take a snapshot");
-        let figures = "takes 2100 MiB, and its disk has room for 1984 MiB";
+        let found = cluster
+            .problems
+            .iter()
+            .find(|it| it.title == "m2 has little room to receive a snapshot");
+        let figures = "takes 2100 MiB, and its disk has room for about 1984 MiB";
         assert_eq!(found.map(|it| it.advice.contains(figures)), is_warned.then_some(true));
     }
 }
