@@ -109,6 +109,10 @@ impl Daemon {
             Err(ended) => {
                 // A member that does not serve yet has nothing else to finish.
                 self.net.snapshots.close().await;
+                if let ExitReason::Signal(signal) = ended {
+                    // etcd has no handler at this point, which shows in the exit code of PID 1.
+                    signals::stop_handling().and_then(|()| nix::sys::signal::raise(signal)).ok();
+                }
                 return ended;
             }
         }
