@@ -70,6 +70,9 @@ fn a_second_repair_takes_the_room_of_the_files_that_the_first_set_aside() {
         restart_with(&mut cluster, B, flip_value).await;
         is_repaired(&mut cluster, B, 1).await;
 
+        // The store grows, so that the room of the set-aside files alone does not hold a copy.
+        scenario::fill(&cluster.client(A), 80, 100_000).await;
+        all_agree(&cluster).await;
         restart_with(&mut cluster, B, |member| {
             flip_value(member);
             disk.resize(used_mib(place.path()) + 4);
