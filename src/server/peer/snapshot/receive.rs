@@ -209,11 +209,21 @@ async fn store(
     let room = shared.as_ref().and_then(|shared| shared.disk.snapshot_room());
     let (installer, claim) = (installer.clone(), net.snapshots.claim(size).await?);
     let mut progress = Progress::new(net.metrics, Direction::Receive, from, size);
+    // A received file records its own times. An engine that is built instead has the same metrics.
+    let is_engine = live.is_some() && installer.converts();
+    let started = Instant::now();
     let stored = async {
         let receipt = on_disk(move || installer.receive(&snapshot, form)).await?;
         let receipt = incoming.store(receipt, &mut progress, net.snapshots.abort(&claim)).await?;
         let old_bytes = shared.as_ref().map_or(0, |shared| shared.sizes().physical);
-        on_disk(move || receipt.check_room(old_bytes).and_then(|()| receipt.finish())).await
+        let syncing = Instant::now();
+        let finish = move || receipt.check_room(old_bytes).and_then(|()| receipt.finish());
+        let finished = on_disk(finish).await;
+        if is_engine && finished.is_ok() {
+            net.metrics.snap_db_fsync_seconds.record(syncing.elapsed());
+            net.metrics.snap_db_save_seconds.record(started.elapsed());
+        }
+        finished
     };
     let error = match stored.await {
         Ok(snapshot) => return Ok((progress.get().0, snapshot)),
