@@ -64,6 +64,13 @@ pub fn tombstone_bytes(keys: u64, bytes: u64) -> u64 {
     engine_bytes(keys, bytes + keys * TOMBSTONE_BYTES)
 }
 
+/// Estimates the disk space of a snapshot of `size` bytes, whose first `received` bytes have used
+/// up `room`. The result exceeds `room` even if the size was too low.
+pub fn snapshot_bytes(room: u64, received: u64, size: u64) -> u64 {
+    let in_proportion = (room as f64 * size as f64 / received.max(1) as f64) as u64;
+    in_proportion.min(room.saturating_add(size)).max(room + room / 20)
+}
+
 /// What this process can still write to a file system, and the size of that, in bytes.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Space {
@@ -467,6 +474,12 @@ mod tests {
     #[test]
     fn a_packed_row_takes_its_share_of_a_page_or_whole_pages() {
         assert_eq!([68, 1500, 2000, 5000].map(packed_row_bytes), [114, 2048, 4096, 8192]);
+    }
+
+    #[test]
+    fn a_snapshot_that_has_filled_the_disk_needs_more_than_there_was() {
+        let needed = |received| snapshot_bytes(100, received, 200);
+        assert_eq!([100, 0, 300].map(needed), [200, 300, 105]);
     }
 
     #[test]

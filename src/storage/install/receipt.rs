@@ -9,6 +9,7 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Instant;
 
 use engine_api::{Durability, Engine, Table};
 use engine_bbolt::PageSums;
@@ -17,6 +18,7 @@ use quorate_core::bbolt::PAGE_BYTES;
 use quorate_core::bbolt::head_last::{Decoder, HEAD_BYTES, Sink};
 use quorate_core::mvcc::restore::StoreBuilder;
 use quorate_proto::raftpb;
+use quorate_telemetry::metrics::Metrics;
 
 use super::arrivals::{Prepared, received, receiving};
 use super::{InstallError, Installer, index_of};
@@ -30,6 +32,7 @@ pub struct Receipt {
     installer: Installer,
     snapshot: raftpb::Snapshot,
     content: Content,
+    started: Instant,
 }
 
 enum Content {
@@ -79,7 +82,8 @@ impl Installer {
                 Content::HeadLast(Decoder::default(), Box::new(target))
             }
         };
-        Ok(Receipt { installer: self.clone(), snapshot: snapshot.clone(), content })
+        let (installer, snapshot) = (self.clone(), snapshot.clone());
+        Ok(Receipt { installer, snapshot, content, started: Instant::now() })
     }
 
     fn place(&self, index: u64) -> Result<Place, InstallError> {
@@ -165,12 +169,15 @@ impl Receipt {
             let data = self.installer.snaps.data_of_db(file.path())?;
             self.snapshot.data = data.into();
         }
-        let snapshot = self.snapshot.clone();
-        self.publish().map(|()| snapshot)
+        let (snapshot, started, syncing) = (self.snapshot.clone(), self.started, Instant::now());
+        self.publish()?;
+        Metrics::global().snap_db_fsync_seconds.record(syncing.elapsed());
+        Metrics::global().snap_db_save_seconds.record(started.elapsed());
+        Ok(snapshot)
     }
 
     fn publish(self) -> Result<(), InstallError> {
-        let Receipt { installer, snapshot, content } = self;
+        let Receipt { installer, snapshot, content, .. } = self;
         let (decoder, target) = match content {
             Content::File(file) => return installer.publish_file(index_of(&snapshot), file, None),
             Content::HeadLast(decoder, target) => (decoder, target),

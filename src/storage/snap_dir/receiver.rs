@@ -2,10 +2,8 @@
 
 use std::io;
 use std::path::{Path, PathBuf};
-use std::time::Instant;
 
 use quorate_core::snap::db_name;
-use quorate_telemetry::metrics::Metrics;
 
 use super::scrub::checksum_name;
 use super::{SnapDir, SnapError};
@@ -22,7 +20,6 @@ pub struct DbReceiver {
     file: Box<dyn DiskFile>,
     at: u64,
     crc: u32,
-    started: Instant,
     finished: bool,
 }
 
@@ -32,8 +29,7 @@ impl SnapDir {
         let aside = self.dir.join(format!("tmp.{}", db_name(index)));
         let file =
             self.disk.open(&aside, OpenMode::Truncate).map_err(FileError::at("create", &aside))?;
-        let (snaps, started) = (self.clone(), Instant::now());
-        Ok(DbReceiver { snaps, index, aside, file, at: 0, crc: 0, started, finished: false })
+        Ok(DbReceiver { snaps: self.clone(), index, aside, file, at: 0, crc: 0, finished: false })
     }
 }
 
@@ -82,9 +78,7 @@ impl DbReceiver {
     /// Makes the database and its checksum file durable, and renames the database to its final
     /// name.
     pub fn finish(mut self) -> Result<PathBuf, SnapError> {
-        let (metrics, syncing) = (Metrics::global(), Instant::now());
         self.file.sync_all().map_err(FileError::at("sync", &self.aside))?;
-        metrics.snap_db_fsync_seconds.record(syncing.elapsed());
         let SnapDir { disk, dir } = &self.snaps;
         let checksum = dir.join(checksum_name(self.index, self.crc));
         disk.open(&checksum, OpenMode::WriteOrCreate)
@@ -92,7 +86,6 @@ impl DbReceiver {
         disk.sync_dir(dir).map_err(FileError::at("sync", dir))?;
         let path = dir.join(db_name(self.index));
         self.snaps.publish(&self.aside, &path)?;
-        metrics.snap_db_save_seconds.record(self.started.elapsed());
         self.finished = true;
         Ok(path)
     }

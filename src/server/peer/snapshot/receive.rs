@@ -12,6 +12,7 @@ use axum::response::{IntoResponse, Response};
 use failpoint::failpoint;
 use prost::Message as _;
 use quorate_config::duration::GoDuration;
+use quorate_core::disk_space::snapshot_bytes;
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::space_account::Writer;
 use quorate_core::types::MemberId;
@@ -209,21 +210,11 @@ async fn store(
     let room = shared.as_ref().and_then(|shared| shared.disk.snapshot_room());
     let (installer, claim) = (installer.clone(), net.snapshots.claim(size).await?);
     let mut progress = Progress::new(net.metrics, Direction::Receive, from, size);
-    // A received file records its own times. An engine that is built instead has the same metrics.
-    let is_engine = live.is_some() && installer.converts();
-    let started = Instant::now();
     let stored = async {
         let receipt = on_disk(move || installer.receive(&snapshot, form)).await?;
         let receipt = incoming.store(receipt, &mut progress, net.snapshots.abort(&claim)).await?;
         let old_bytes = shared.as_ref().map_or(0, |shared| shared.sizes().physical);
-        let syncing = Instant::now();
-        let finish = move || receipt.check_room(old_bytes).and_then(|()| receipt.finish());
-        let finished = on_disk(finish).await;
-        if is_engine && finished.is_ok() {
-            net.metrics.snap_db_fsync_seconds.record(syncing.elapsed());
-            net.metrics.snap_db_save_seconds.record(started.elapsed());
-        }
-        finished
+        on_disk(move || receipt.check_room(old_bytes).and_then(|()| receipt.finish())).await
     };
     let error = match stored.await {
         Ok(snapshot) => return Ok((progress.get().0, snapshot)),
@@ -235,14 +226,8 @@ async fn store(
         error => matches!(error, ReceiveError::Revoked),
     };
     let Some(room) = room.filter(|_| has_filled_disk) else { return Err(error) };
-    // The part that has arrived took all the room, and the rest would take its share.
-    let (bytes, size) = progress.get();
-    let needed = (room as f64 * size as f64 / bytes.max(1) as f64) as u64;
-    Err(InstallError::NoRoom {
-        needed: needed.min(room.saturating_add(size)).max(room + room / 20),
-        room,
-    }
-    .into())
+    let (received, size) = progress.get();
+    Err(InstallError::NoRoom { needed: snapshot_bytes(room, received, size), room }.into())
 }
 
 async fn on_disk<T: Send + 'static>(
