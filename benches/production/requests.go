@@ -41,6 +41,26 @@ func plainGet(r *run) {
 	plain(r, true, func(key string) clientv3.Op { return clientv3.OpGet(key) })
 }
 
+// rest is a cluster with next to nothing to do, as on a small machine with a flash card.
+func rest(r *run) {
+	keys, bytes := r.settings["keys"], r.settings["bytes"]
+	r.fill(data, keys, bytes)
+	client, puts := r.pool("client"), &series{name: "put", timeout: 10 * time.Second}
+	time.Sleep(settleTime)
+	before := r.deviceMiB()
+	cpu := r.measure(func() {
+		r.openLoop(r.window(), puts, float64(r.settings["rate"]), func(ctx context.Context, i int) error {
+			return errOf(client(i).Put(ctx, key(data, i%keys), value(bytes)))
+		})
+	})
+	memberSeconds := r.duration().Seconds() * float64(len(r.members))
+	r.report("millicores per member", cpu*1000/memberSeconds)
+	if before > 0 {
+		r.report("written to disk, KiB per member and second", (r.deviceMiB()-before)*1024/memberSeconds)
+	}
+	r.percentiles(puts, 50, 99)
+}
+
 func history(r *run) {
 	r.fill(data, r.settings["keys"], 256)
 	r.report("anonymous MiB before the overwrites", float64(r.members[0].proc("status", "RssAnon:"))/1024)

@@ -33,6 +33,7 @@ var scenarios = []scenario{
 	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet, ""},
 	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100,cached=0,observer=0", kubeFixed, ""},
 	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0,observer=0", kubeMax, ""},
+	{"rest", "members=3,seconds=60,keys=100,rate=10,bytes=500", rest, ""},
 	{"neighbour-none", "", noNeighbour, ""},
 	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
 	{"neighbour-stream", "n=20,keys=10000,bytes=20000,deadline=25", listStreamed, "keys"},
