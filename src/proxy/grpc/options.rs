@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_client::{KeepAlive, Security};
-use quorate_flags::value::{duration, or_default, size_limit};
+use quorate_flags::value::{duration, or_default, parse_bool, size_limit};
 use quorate_net::tls::{
     AllowedNames, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
     own_certificate,
@@ -109,6 +109,10 @@ pub struct MemberTls {
     /// members could treat that as a user name
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub cert: PathBuf,
+    /// Accept a --cert with a common name. With authentication, all clients may then have that
+    /// user's rights. QUORATE_ALLOW_CERT_COMMON_NAME=true does the same
+    #[arg(long)]
+    pub allow_cert_common_name: bool,
     /// Private key of --cert
     #[arg(long, value_name = "FILE", default_value = "", hide_default_value = true, value_parser = path)]
     pub key: PathBuf,
@@ -203,7 +207,11 @@ impl MemberTls {
     /// # Errors
     /// If the certificate has a common name, which members could take for a user.
     pub(super) fn security(&self) -> Result<Security, OptionsError> {
-        if !self.cert.as_os_str().is_empty()
+        // HyperShift has such a certificate, and lets nobody add a flag.
+        let variable = std::env::var("QUORATE_ALLOW_CERT_COMMON_NAME").unwrap_or_default();
+        let is_allowed = self.allow_cert_common_name || parse_bool(&variable) == Some(true);
+        if !is_allowed
+            && !self.cert.as_os_str().is_empty()
             && let Some(name) = name_of(&self.cert)
         {
             return Err(OptionsError::CommonName { name, path: self.cert.clone() });

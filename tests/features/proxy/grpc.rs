@@ -486,6 +486,10 @@ async fn tls_is_spoken_to_members_and_to_clients() {
     let command = command.env_clear().args(["grpc-proxy", "start", &endpoints]).args(shown(&alice));
     let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
     assert!(said.contains("cert has non empty Common Name (alice): "), "{said}");
+    let named = shown(&alice);
+    let allowed = ["grpc-proxy", "start", &endpoints, "--allow-cert-common-name"];
+    let front = Front::start(&[&allowed[..], &named.each_ref().map(String::as_str)].concat()).await;
+    ask(&front, Security::default()).await.unwrap();
 }
 
 #[test]
