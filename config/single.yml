@@ -524,3 +524,7 @@ quorate:
   # Send a watch no events once its user may no longer read its keys, and cancel it after 30 s.
   # Risk: with false, as in etcd, the watches of a deleted user go on receiving new values.
   recheck-watches: true
+
+  # Use the defaults for a member that kubeadm, an operator or the like manages (docs/operations/deployers.md).
+  # Risk: hold-cluster-version and auto-repair-empty in this file override them.
+  under-deployer: false

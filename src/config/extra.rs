@@ -33,6 +33,11 @@ pub struct Extra {
     pub limits_file: PathBuf,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
+    /// Whether a deployer for etcd manages the member, which changes some defaults.
+    pub under_deployer: bool,
+    /// Whether the program was started under the name `etcd`. The command line sets this field.
+    #[doc(hidden)]
+    pub is_called_etcd: bool,
     /// Log lines for which [`Notice`](crate::Notice) has no variant.
     #[doc(hidden)]
     pub warnings: Vec<String>,
@@ -83,6 +88,8 @@ impl Default for Extra {
             hold_cluster_version: false,
             limits_file: PathBuf::new(),
             recheck_watches: true,
+            under_deployer: false,
+            is_called_etcd: false,
             warnings: Vec::new(),
             audit: Audit::default(),
             wal_direct_io: true,

@@ -12,12 +12,12 @@ use serde_json::{Map, Value};
 
 use super::error::ConfigError;
 use super::flags::{FILE_ONLY, FLAGS, Flag, Group};
-use super::hold::Misspelling;
+use super::hold::{self, Misspelling};
 use super::load::{Sources, negative_duration};
 use super::notice::Notice;
 use super::renamed::{self, Form};
 use super::slot::{Refusal, Slot};
-use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, yaml};
+use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, deployer, yaml};
 
 /// The section that may only contain Quorate's own keys.
 const OWN_SECTION: &str = "quorate";
@@ -97,8 +97,11 @@ pub(super) fn parse(
             Refusal::Negative(value) => negative_duration(setting.key, value),
         })?;
         if let Some(flag) = setting.flag {
-            // A key without a value must not open the console to the network.
-            if flag != "enable-console" || !value.is_null() {
+            // A key without a value must neither open the console to the network, nor override the
+            // defaults of `--under-deployer`.
+            let needs_value =
+                ["enable-console", hold::FLAG, deployer::FLAG, deployer::REPAIR_EMPTY];
+            if !needs_value.contains(&flag) || !value.is_null() {
                 sources.set.insert(flag);
             }
             sources.renamed.record_new(flag, value);

@@ -17,6 +17,7 @@
 
 pub mod backup;
 mod defaults;
+mod deployer;
 pub mod error;
 mod extra;
 pub mod file;
@@ -128,6 +129,13 @@ impl Config {
     /// Whether damaged or lost data is replaced by a copy from a peer.
     pub fn auto_repair(&self) -> bool {
         self.extra().auto_repair
+    }
+
+    /// Whether a new or emptied data directory gets etcd's own database file.
+    #[doc(hidden)]
+    pub fn wants_etcd_files(&self) -> bool {
+        let is_chosen = !self.given.engine.is_empty() || !self.storage.engine_options.is_empty();
+        !is_chosen && (self.extra().hold_cluster_version || self.extra().is_called_etcd)
     }
 
     /// The settings of the audit log; `None` without one.

@@ -12,7 +12,7 @@ use super::hold::{self, Misspelling};
 use super::notice::Notice;
 use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
-use super::{Config, file, validate};
+use super::{Config, deployer, file, validate};
 
 /// The inputs from the process's environment that can affect a setting.
 pub struct Surroundings<'a> {
@@ -69,34 +69,43 @@ fn load_with(
     if config.given.version {
         return Ok(Asked::Version);
     }
+    let env = deployer::with_own_names(&surroundings.env);
     let path = match &*config.given.config_file {
-        "" => surroundings.env.get("ETCD_CONFIG_FILE").cloned().unwrap_or_default(),
+        "" => env.get("ETCD_CONFIG_FILE").cloned().unwrap_or_default(),
         path => path.to_owned(),
     };
     if path.is_empty() {
-        parse_env(&surroundings.env, &mut config, sources)?;
+        parse_env(&env, &mut config, sources)?;
         raise_timeouts(&mut config, &mut sources.notices);
         adjust_command_line(&mut config, &sources.set);
     } else {
-        let holds = config.extra().hold_cluster_version || env_holds_version(&surroundings.env)?;
+        // etcd ignores all flags and variables when a file is given. Ignoring these two would raise
+        // the cluster version irreversibly.
+        let holds = match given(hold::FLAG, &mut config, sources) {
+            Some(true) => Some(true),
+            by_flag => given_in_env(hold::FLAG, &env)?.or(by_flag),
+        };
+        let under_deployer = given(deployer::FLAG, &mut config, sources);
         config = Config::default();
         config.extra_mut().warnings = super::backup::ignored(
             &sources.set,
-            |name| surroundings.env.get(name).is_some_and(|value| !value.is_empty()),
+            |name| env.get(name).is_some_and(|value| !value.is_empty()),
             &path,
         );
         let misspelled_holds = std::mem::take(&mut sources.misspelled_holds);
         *sources = Sources { misspelled_holds, ..Sources::default() };
         file::read(Path::new(&path), &mut config, sources)?;
-        // etcd ignores all flags when a file is given. Ignoring this one would raise the cluster
-        // version irreversibly.
-        config.extra_mut().hold_cluster_version |= holds;
+        config.extra_mut().hold_cluster_version |= holds == Some(true);
+        sources.set.extend(holds.map(|_| hold::FLAG));
+        let under_deployer = under_deployer.or(given(deployer::FLAG, &mut config, sources));
+        config.extra_mut().under_deployer =
+            under_deployer.or(given_in_env(deployer::FLAG, &env)?) == Some(true);
         sources.notices.push(Notice::FileUsed { path: path.into() });
     }
-    for setting in sources.misspelled_holds.drain(..).chain(Misspelling::all_in(&surroundings.env))
-    {
-        setting.apply(&mut config);
+    for setting in sources.misspelled_holds.drain(..).chain(Misspelling::all_in(&env)) {
+        setting.apply(&mut config, &mut sources.set);
     }
+    deployer::apply_defaults(&mut config, sources);
     config.extra_mut().console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
     sources.renamed.apply(&mut config, &mut sources.notices);
@@ -116,13 +125,19 @@ fn load_with(
     Ok(Asked::Serve(Box::new(config)))
 }
 
-/// Reads only the environment variable for `--hold-cluster-version`.
-fn env_holds_version(env: &BTreeMap<String, String>) -> Result<bool, ConfigError> {
-    let variable = hold::variable();
+/// Returns the value of the boolean setting `name`, if it was given.
+fn given(name: &str, config: &mut Config, sources: &Sources) -> Option<bool> {
+    let flag = flags::find(name).expect("the flag exists");
+    sources.set.contains(name).then(|| matches!((flag.slot)(config), Slot::Bool(true)))
+}
+
+/// Reads only the environment variable of the boolean setting `name`.
+fn given_in_env(name: &str, env: &BTreeMap<String, String>) -> Result<Option<bool>, ConfigError> {
+    let variable = flags::find(name).expect("the flag exists").env();
     let only = env.get(&variable).map(|value| (variable.clone(), value.clone()));
-    let mut config = Config::default();
-    parse_env(&only.into_iter().collect(), &mut config, &mut Sources::default())?;
-    Ok(config.extra().hold_cluster_version)
+    let (mut config, mut sources) = (Config::default(), Sources::default());
+    parse_env(&only.into_iter().collect(), &mut config, &mut sources)?;
+    Ok(given(name, &mut config, &sources))
 }
 
 #[derive(PartialEq)]
@@ -241,7 +256,8 @@ fn parse_env(
     for flag in by_name {
         let mut variable = flag.env();
         if sources.set.contains(flag.name) {
-            shadowed.insert(variable);
+            // The image sets this variable, so its user cannot unset it.
+            if flag.name == deployer::FLAG { &mut used } else { &mut shadowed }.insert(variable);
             continue;
         }
         if variable == VERSION {
@@ -297,7 +313,7 @@ fn parse_env(
             return Err(ConfigError::Shadowed(name.clone()));
         }
         let is_ours = name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX);
-        if is_ours && !hold::resembles(name) {
+        if is_ours && hold::meant_by(name).is_none() {
             sources.notices.push(Notice::VariableUnknown { name: name.clone() });
         }
     }

@@ -165,7 +165,7 @@ fn end_by_signals() {
 fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
     let surroundings = Surroundings { env: environment(), default_host: &default_host };
     let mut notices = Vec::new();
-    let config = match quorate_config::load(flags, &surroundings, &mut notices) {
+    let mut config = match quorate_config::load(flags, &surroundings, &mut notices) {
         Ok(Asked::Serve(config)) => config,
         Ok(Asked::Help) => {
             say(std::io::stderr(), help::USAGE);
@@ -178,6 +178,7 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
         }
         Err(error) => return refuse(args, &error, &notices),
     };
+    config.extra_mut().is_called_etcd = is_called_etcd(args);
     let logging = match install_log(args, &config) {
         Ok(logging) => logging,
         Err(error) => {

@@ -55,11 +55,7 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
         return Err(several_engines(config, &present));
     }
     let configured = config.storage.engine;
-    // With `--hold-cluster-version`, etcd must be able to read the directory of a new or wiped
-    // member too.
-    let for_etcd = engine_built_in::etcds().filter(|_| {
-        config.extra().hold_cluster_version && config.storage.engine_options.is_empty()
-    });
+    let for_etcd = engine_built_in::etcds().filter(|_| config.wants_etcd_files());
     match present.first() {
         Some(&found) if found != configured && !config.given.engine.is_empty() => {
             Err(other_engine(data_dir, found, configured))
@@ -172,7 +168,7 @@ pub(super) fn create(data_dir: &Path) -> Result<(), StartError> {
         .map_err(|source| StartError::Dir { path: data_dir.to_owned(), source })
 }
 
-/// Cleans up after a first start that found no cluster, so that the next start counts as a first
+/// Cleans up after a first start that has failed, so that the next start counts as a first
 /// start again. Removes what [`create`] and the lock have left, unless the directory holds other
 /// files.
 pub(super) fn give_back(data_dir: &Path) {

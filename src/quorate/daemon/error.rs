@@ -22,6 +22,9 @@ use quorate_telemetry::logging::with_causes;
 pub(super) enum StartError {
     #[error("{0}")]
     Refused(String),
+    /// The data is damaged, and no repair is possible.
+    #[error("{0}")]
+    Unrepaired(String),
     #[error("the member has been permanently removed from the cluster")]
     Removed,
     /// Discovery found a cluster that is already full, so this process should become a proxy for

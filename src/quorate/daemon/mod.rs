@@ -77,10 +77,10 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
             Ok(true) => {
                 return match proxy::peer_urls(&config).await {
                     Ok(peer_urls) => serve_as_proxy(&config, peer_urls).await,
-                    Err(error) => not_started(&error),
+                    Err(error) => not_started(&config, &error),
                 };
             }
-            Err(error) => return not_started(&error),
+            Err(error) => return not_started(&config, &error),
         }
         match start::start(&config).await {
             Ok(member) => {
@@ -97,7 +97,7 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
                 ExitReason::Removed
             }
             Err(StartError::BecomeProxy(peer_urls)) => serve_as_proxy(&config, peer_urls).await,
-            Err(error) => not_started(&error),
+            Err(error) => not_started(&config, &error),
         }
     });
     match ended {
@@ -122,12 +122,20 @@ fn run_to_end<T>(work: impl Future<Output = T>) -> T {
 async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
     match proxy::serve(config, peer_urls).await {
         Ok(never) => match never {},
-        Err(error) => not_started(&error),
+        Err(error) => not_started(config, &error),
     }
 }
 
-fn not_started(error: &StartError) -> ExitReason {
-    quorate_telemetry::fatal!(error = %error.with_remedy(), "{NOT_STARTED}");
+fn not_started(config: &Config, error: &StartError) -> ExitReason {
+    let is_damaged = matches!(error, StartError::Unrepaired(_));
+    let error = error.with_remedy();
+    if config.extra().under_deployer && !is_damaged {
+        // Bitnami's script deletes the data directory after a fatal line, and Quorate also refuses
+        // starts on sound data, which etcd would make.
+        tracing::error!(%error, "{NOT_STARTED}");
+    } else {
+        quorate_telemetry::fatal!(%error, "{NOT_STARTED}");
+    }
     ExitReason::Failed
 }
 

@@ -54,6 +54,14 @@ pub(super) fn settings(config: &Config) {
         "v2-deprecation" = "write-only",
         "starting an etcd server"
     );
+    if config.extra().under_deployer {
+        tracing::info!(
+            "hold-cluster-version" = config.extra().hold_cluster_version,
+            "auto-repair-empty" = config.extra().auto_repair_empty,
+            "this is Quorate {} in place of etcd, with the defaults of --under-deployer",
+            env!("CARGO_PKG_VERSION")
+        );
+    }
 }
 
 /// Logs advice after discovery has failed.
@@ -137,6 +145,8 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
             Some(version) => {
                 tracing::info!("cluster-version" = %version, "holding the cluster version");
             }
+            // Under a deployer, every new member holds the version without being asked to.
+            None if config.extra().under_deployer => {}
             None => tracing::warn!(
                 "--hold-cluster-version finds no cluster version yet: a member that joins holds \
                  that of its cluster, but a new cluster gets that of its members"

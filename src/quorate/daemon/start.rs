@@ -125,9 +125,13 @@ impl Process {
         directory::create(&data_dir)?;
         let lock = directory::lock(&*disk, &config).await?;
         // If a port is taken, the WAL and the engine stay untouched.
-        let sockets: Arc<[Socket]> = ports::bind(&config, inherited.sockets)?.into();
-        let dialer = dialer(&config, plan)?;
-        let audit = audit_log(&config)?;
+        let acquire = || -> Result<_, StartError> {
+            let sockets: Arc<[Socket]> = ports::bind(&config, inherited.sockets)?.into();
+            Ok((sockets, dialer(&config, plan)?, audit_log(&config)?))
+        };
+        // Talos takes a directory with any file for that of a member that has joined.
+        let (sockets, dialer, audit) =
+            acquire().inspect_err(|_| directory::give_back(&data_dir))?;
         let restart =
             Restart::new(disk.clone(), marks, config.storage.engine, &sockets, inherited.execs);
         if let Some(home) = config.storage.engine.home(&data_dir)
@@ -182,7 +186,8 @@ impl Process {
             directory::give_back(&self.config.member.data_dir);
             match error.is_removed() {
                 true => StartError::Removed,
-                false => StartError::Refused(with_causes(&error)),
+                false if self.config.cluster.force_new => StartError::Refused(with_causes(&error)),
+                false => StartError::Unrepaired(with_causes(&error)),
             }
         })
     }
@@ -217,7 +222,7 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
     let engine = engine?;
     if engine != engine_built_in::DEFAULT
         && config.given.engine.is_empty()
-        && !config.extra().hold_cluster_version
+        && !config.wants_etcd_files()
     {
         tracing::info!(
             engine = engine.name(),

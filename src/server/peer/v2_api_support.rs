@@ -258,7 +258,7 @@ impl Agreement {
         {
             return Some(Err(format!(
                 "the cluster version is held for etcd {held}, which does not have the v2 API; \
-                 drop --hold-cluster-version on all members first"
+                 set --hold-cluster-version=false on all members first"
             )));
         }
         if now.v2.is_astray() {
@@ -320,8 +320,8 @@ impl Agreement {
             && let Some(index) = number(Count::of(&now.v2), &statuses)?
         {
             if self.member.is_version_held() {
-                return Err("the v2 API needs a new index, which etcd would not apply; drop \
-                            --hold-cluster-version on all members first"
+                return Err("the v2 API needs a new index, which etcd would not apply; set \
+                            --hold-cluster-version=false on all members first"
                     .to_owned());
             }
             let request = v2::renumber(index);

@@ -42,7 +42,7 @@ fn a_second_process_on_the_same_port_is_told_the_address() {
         let said = second.refused();
         assert!(said.contains(&taken.to_string()), "{said}");
         assert!(said.to_lowercase().contains("address already in use"), "{said}");
-        assert!(!second.wal_dir().exists(), "nothing is founded before the ports are had");
+        assert!(!second.member_dir().exists(), "a deployer takes any file for a member's data");
     }
     let metrics = format!("--listen-metrics-urls=http://{}", setup.client);
     let said = Setup::new(&[&metrics]).refused();

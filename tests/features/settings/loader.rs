@@ -49,13 +49,13 @@ fn cluster_text(config: &Config) -> String {
 }
 
 /// A file in a directory that goes when it is dropped.
-struct Written {
-    path: PathBuf,
+pub struct Written {
+    pub path: PathBuf,
     _directory: tempfile::TempDir,
 }
 
 impl Written {
-    fn new(text: &str) -> Self {
+    pub fn new(text: &str) -> Self {
         let directory = tempfile::tempdir().expect("a directory for the test");
         let path = directory.path().join("q.yml");
         fs::write(&path, text).expect("a file for the test");
@@ -557,7 +557,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              leader-priority, apply-ahead-bytes, disk-reserve-bytes, auto-defrag, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
-             allow-new-cluster, limits-file, recheck-watches)",
+             allow-new-cluster, limits-file, recheck-watches, under-deployer)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

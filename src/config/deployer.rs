@@ -1,0 +1,29 @@
+//! The settings of a member that a deployer for etcd manages, such as kubeadm or an operator.
+
+use std::collections::BTreeMap;
+
+use super::flags::{ETCD_PREFIX, FLAGS, Group};
+use super::load::Sources;
+use super::{Config, hold};
+
+pub(super) const FLAG: &str = "under-deployer";
+pub(super) const REPAIR_EMPTY: &str = "auto-repair-empty";
+
+/// Applies the defaults of `--under-deployer` to the settings that were not given.
+pub(super) fn apply_defaults(config: &mut Config, sources: &Sources) {
+    let extra = config.extra_mut();
+    if extra.under_deployer {
+        extra.hold_cluster_version |= !sources.set.contains(hold::FLAG);
+        extra.auto_repair_empty &= sources.set.contains(REPAIR_EMPTY);
+    }
+}
+
+/// Renames each `ETCD_QUORATE_X` to `QUORATE_X`. etcd-manager passes on only `ETCD_` variables.
+pub(super) fn with_own_names(env: &BTreeMap<String, String>) -> BTreeMap<String, String> {
+    let mut env = env.clone();
+    for flag in FLAGS.iter().filter(|flag| flag.group == Group::Own) {
+        let value = env.remove(&format!("{ETCD_PREFIX}{}", flag.env()));
+        env.extend(value.filter(|value| !value.is_empty()).map(|value| (flag.env(), value)));
+    }
+    env
+}
