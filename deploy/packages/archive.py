@@ -1,5 +1,6 @@
 """Archives of files, folders and links. Equal content makes equal bytes: no archive holds a time or owner of this machine."""
 
+import copy
 import gzip
 import io
 import tarfile
@@ -11,6 +12,7 @@ class Tree:
     def __init__(self, time):
         self.time = time
         self.entries = {}
+        self.inodes: dict[str, str] = {}
 
     def folder(self, path, mode=0o755):
         self._add(path, tarfile.DIRTYPE, mode)
@@ -21,6 +23,12 @@ class Tree:
 
     def link(self, path, target):
         self._add(path, tarfile.SYMTYPE, 0o777, target=target)
+
+    def hard_link(self, path: str, target: str) -> None:
+        """Another name for the file `target`. Of all its names, the archive stores it under the first."""
+        entry, content = self.entries[target]
+        self._add(path, tarfile.REGTYPE, entry.mode, content=content)
+        self.inodes[path] = self.inodes.setdefault(target, target)
 
     def _add(self, path, kind, mode, content=b"", target=""):
         parent = path.rpartition("/")[0]
@@ -39,16 +47,21 @@ class Tree:
     def tar(self, root=""):
         """An archive of everything, each path below `root`."""
         archive = io.BytesIO()
+        stored: dict[str, str] = {}
         with tarfile.open(fileobj=archive, mode="w", format=tarfile.GNU_FORMAT) as tar:
             for path, (entry, content) in sorted(self.entries.items()):
+                entry = copy.copy(entry)
                 entry.name = root + path
+                first = stored.setdefault(self.inodes.get(path, path), entry.name)
+                if first != entry.name:
+                    entry.type, entry.linkname, entry.size = tarfile.LNKTYPE, first, 0
                 tar.addfile(entry, io.BytesIO(content))
         return archive.getvalue()
 
 
-def gz(content):
+def gz(content, level=9):
     """`content`, compressed, without a name or time."""
-    return gzip.compress(content, 9, mtime=0)
+    return gzip.compress(content, level, mtime=0)
 
 
 def ar(members, time):

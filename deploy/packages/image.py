@@ -5,21 +5,38 @@ The file is an OCI layout, which skopeo and containerd read, and has the list th
 
 import hashlib
 import json
+from dataclasses import dataclass
 
 from archive import Tree, gz
 
 PROGRAMS = ["etcd", "etcdctl", "etcdutl"]
-# As in etcd's image, the whole command can be replaced, and each program has a path in /usr/local/bin.
-COMMAND = ["/usr/local/bin/quorate"]
 DATA = "/var/lib/etcd"
+
+
+@dataclass(frozen=True)
+class Identity:
+    """What the images of one release differ in."""
+
+    # With a registry's name, so that no client looks for the image at another.
+    repository: str
+    tags: list[str]
+    # The program of the command. As in etcd's image, there is no entry point, so the whole command can be replaced.
+    program: str
+    variables: list[str]
+    description: str
+
+
+def own(release) -> Identity:
+    return Identity("docker.io/library/quorate", [release.version], "quorate", [], "A replacement for etcd")
 
 
 def root(release, binary, authorities):
     """The file system of the container."""
     tree = Tree(release.time)
     tree.file("usr/local/bin/quorate", binary, 0o755)
+    # With symbolic links, a program that is copied out of the image alone would dangle.
     for program in PROGRAMS:
-        tree.link(f"usr/local/bin/{program}", "quorate")
+        tree.hard_link(f"usr/local/bin/{program}", "usr/local/bin/quorate")
     # For any user, as `docker run --user` names one. A new volume gets the same mode.
     tree.folder(DATA.strip("/"), 0o1777)
     tree.folder("tmp", 0o1777)
@@ -32,7 +49,7 @@ def root(release, binary, authorities):
     return tree
 
 
-def image(release, architecture, binary, authorities):
+def image(release, identity, architecture, binary, authorities):
     """The bytes of the archive."""
     layer = root(release, binary, authorities).tar()
     config = {
@@ -40,12 +57,13 @@ def image(release, architecture, binary, authorities):
         "architecture": architecture,
         "os": "linux",
         "config": {
-            "Env": ["PATH=/usr/local/bin"],
-            "Cmd": COMMAND,
+            "Env": ["PATH=/usr/local/bin", *identity.variables],
+            "Cmd": [f"/usr/local/bin/{identity.program}"],
             "WorkingDir": DATA,
             "ExposedPorts": {"2379/tcp": {}, "2380/tcp": {}},
             "Labels": {
                 "org.opencontainers.image.title": "quorate",
+                "org.opencontainers.image.description": identity.description,
                 "org.opencontainers.image.version": release.version,
                 "org.opencontainers.image.licenses": "Apache-2.0",
             },
@@ -56,18 +74,19 @@ def image(release, architecture, binary, authorities):
     blobs = Blobs(release.time)
     kind = "application/vnd.oci.image"
     config = blobs.add(f"{kind}.config.v1+json", json.dumps(config).encode())
-    layer = blobs.add(f"{kind}.layer.v1.tar+gzip", gz(layer))
+    layer = blobs.add(f"{kind}.layer.v1.tar+gzip", gz(layer, release.compression))
     manifest = {"schemaVersion": 2, "mediaType": f"{kind}.manifest.v1+json", "config": config, "layers": [layer]}
     manifest = blobs.add(manifest["mediaType"], json.dumps(manifest).encode())
     manifest["platform"] = {"architecture": architecture, "os": "linux"}
-    manifest["annotations"] = {
-        "io.containerd.image.name": f"docker.io/library/quorate:{release.version}",
-        "org.opencontainers.image.ref.name": release.version,
-    }
-    index = {"schemaVersion": 2, "mediaType": f"{kind}.index.v1+json", "manifests": [manifest]}
+    names = {tag: f"{identity.repository}:{tag}" for tag in identity.tags}
+    manifests = [
+        {**manifest, "annotations": {"io.containerd.image.name": name, "org.opencontainers.image.ref.name": tag}}
+        for tag, name in names.items()
+    ]
+    index = {"schemaVersion": 2, "mediaType": f"{kind}.index.v1+json", "manifests": manifests}
     listed = {
         "Config": path(config),
-        "RepoTags": [f"quorate:{release.version}"],
+        "RepoTags": [name.removeprefix("docker.io/library/") for name in names.values()],
         "Layers": [path(layer)],
     }
     blobs.tree.file("oci-layout", json.dumps({"imageLayoutVersion": "1.0.0"}))

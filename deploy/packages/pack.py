@@ -7,39 +7,20 @@ One of the programs has to run on this machine, because the manual and the compl
 """
 
 import argparse
-import datetime
 import hashlib
 import platform
-import re
-import subprocess
 from pathlib import Path
 
+import as_etcd
 import debian
 import image
 from archive import Tree, gz
 from documents import documents
 from manual import Manual
+from release import REPOSITORY, Release
 
-REPOSITORY = Path(__file__).parents[2]
 # The names of Debian, with those of the kernel.
 ARCHITECTURES = {"amd64": "x86_64", "arm64": "aarch64"}
-
-
-class Release:
-    """Version and time, which all packages share, and the papers that belong to a program."""
-
-    def __init__(self, papers, glibc):
-        self.glibc = glibc
-        found = re.search(r'\[workspace\.package\]\nversion = "(.*)"', (REPOSITORY / "Cargo.toml").read_text())
-        self.version = found[1]
-        # The time of the commit, so that the same commit and programs make the same packages.
-        told = subprocess.run(["git", "log", "-1", "--format=%ct"], cwd=REPOSITORY, capture_output=True, text=True)
-        self.time = int(told.stdout or 0)
-        self.papers = {file.name: file.read_bytes() for file in sorted(papers.iterdir())}
-
-    def date(self):
-        moment = datetime.datetime.fromtimestamp(self.time, datetime.timezone.utc)
-        return moment.isoformat().replace("+00:00", "Z")
 
 
 def tarball(release, binary, manual):
@@ -48,7 +29,7 @@ def tarball(release, binary, manual):
     tree.file("quorate", binary, 0o755)
     for program in image.PROGRAMS:
         tree.link(program, "quorate")
-    tree.file("LICENSE", (REPOSITORY / "LICENSE").read_bytes())
+    tree.file("LICENSE", release.licence())
     for path, text in documents():
         tree.file(path, text)
     for name, text in release.papers.items():
@@ -90,7 +71,8 @@ def main():
         made[f"quorate_{release.version}_{architecture}.deb"] = debian.package(release, architecture, content, manual)
         made[f"{name}.tar.gz"] = gz(tarball(release, content, manual).tar(f"{name}/"))
         if not release.glibc:
-            made[f"{name}-image.tar"] = image.image(release, architecture, content, authorities)
+            made[f"{name}-image.tar"] = image.image(release, image.own(release), architecture, content, authorities)
+        made |= as_etcd.packages(release, architecture, content, authorities)
     made[f"quorate-{release.version}-bill-of-materials.json"] = release.papers["bill-of-materials.json"]
     sums = "".join(f"{hashlib.sha256(content).hexdigest()}  {name}\n" for name, content in sorted(made.items()))
     made["SHA256SUMS"] = sums.encode()

@@ -7,6 +7,7 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate::cli::ETCD_VERSION;
 use quorate_config::flags::FLAGS;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -88,6 +89,8 @@ fn a_release_is_complete_and_its_bytes_repeat() {
         let name = format!("quorate-{VERSION}-linux-{architecture}");
         expected.extend([format!("{name}.tar.gz"), format!("{name}-image.tar")]);
         expected.push(format!("quorate_{VERSION}_{architecture}.deb"));
+        let name = format!("etcd-v{ETCD_VERSION}-linux-{architecture}");
+        expected.extend([format!("{name}.tar.gz"), format!("{name}-image.tar")]);
     }
     expected.sort();
     assert!(made.keys().eq(expected.iter().map(Path::new)), "{:?}", made.keys());
@@ -168,6 +171,40 @@ fn json(bytes: &[u8]) -> Value {
     serde_json::from_slice(bytes).expect("it is JSON")
 }
 
+/// Whether `path` is an executable file, and no symbolic link.
+fn is_program(path: &Path) -> bool {
+    fs::symlink_metadata(path)
+        .is_ok_and(|it| it.is_file() && it.permissions().mode() & 0o777 == 0o755)
+}
+
+#[test]
+fn the_packages_for_deployers_have_etcds_names_and_say_that_they_are_quorate() {
+    needs::require!(Slow, Program("python3"), Program("git"));
+    let packages = Packages::make();
+    let name = format!("etcd-v{ETCD_VERSION}-linux-amd64");
+    for program in ["etcd", "etcdctl", "etcdutl"] {
+        let (folder, path) = (tempfile::tempdir().unwrap(), format!("{name}/{program}"));
+        let tarball = packages.out.join(format!("{name}.tar.gz"));
+        run(Command::new("tar").arg("xf").arg(tarball).arg(&path).current_dir(&folder));
+        assert!(is_program(&folder.path().join(path)), "{program}");
+    }
+
+    let image = packages.unpacked(&format!("{name}-image.tar"));
+    let read = |name: &str| json(&fs::read(image.join(name)).unwrap());
+    let tags = [format!("v{ETCD_VERSION}"), ETCD_VERSION.to_owned(), format!("{ETCD_VERSION}-0")];
+    let names = tags.map(|tag| format!("localhost/etcd:{tag}"));
+    assert_eq!(read("manifest.json")[0]["RepoTags"], serde_json::json!(names));
+    for (at, name) in names.iter().enumerate() {
+        let named = &read("index.json")["manifests"][at];
+        assert_eq!(named["annotations"]["io.containerd.image.name"], **name);
+        let config = &json(&blob(&image, &json(&blob(&image, named))["config"]))["config"];
+        assert_eq!(config["Cmd"], serde_json::json!(["/usr/local/bin/etcd"]));
+        assert_eq!(config["Env"][1], "QUORATE_UNDER_DEPLOYER=true");
+        assert_eq!(config["Labels"]["org.opencontainers.image.title"], "quorate");
+        assert_eq!(config["Labels"]["org.opencontainers.image.version"], VERSION);
+    }
+}
+
 #[test]
 fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
     needs::require!(Slow, Program("python3"), Program("git"));
@@ -191,7 +228,7 @@ fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
     let root = packages.unpacked("layer.tar");
     for program in ["quorate", "etcd", "etcdctl", "etcdutl"] {
         let path = root.join("usr/local/bin").join(program);
-        assert_eq!(fs::metadata(path).unwrap().permissions().mode() & 0o777, 0o755, "{program}");
+        assert!(is_program(&path), "{program}");
     }
     let entries = run(Command::new("tar").arg("tvf").arg(packages.out.join("layer.tar")));
     let data = entries.lines().find(|line| line.ends_with(" var/lib/etcd/"));
