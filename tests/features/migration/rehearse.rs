@@ -42,6 +42,8 @@ impl Rehearsal {
             &flag("scratch", scratch.path()),
         ]);
         command.args(ctl_timeouts()).args(args);
+        // The repository may have a `default.etcd`, which settings without a directory would name.
+        command.current_dir(cluster.path());
         // A server that inherited it would not start.
         command
             .env("ETCD_CONFIG_FILE", "/nonexistent")
