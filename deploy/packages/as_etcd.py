@@ -1,4 +1,4 @@
-"""The packages with etcd's names, which deployers take in place of etcd's. docs/operations/deployers.md has their use."""
+"""The packages with etcd's names, which deployers take in place of etcd's: see docs/operations/deployers.md."""
 
 from __future__ import annotations
 
