@@ -1,11 +1,11 @@
 """Talos. It tells an empty directory by its entries, and recovers from a raw copy of the database file."""
 
-import time
+import json
 
 from client import library
 from container import Command
 from deployer import SNAPSHOT, Deployer, Node, flags
-from system import copy, give
+from system import copy, give, until
 
 
 class Talos(Deployer):
@@ -27,9 +27,14 @@ class Talos(Deployer):
         return Command(["/usr/local/bin/etcd", *sorted(flags(settings) + gates)])
 
     def back_up(self) -> None:
-        # Writes reach the file some time after their answer, and a person is slower than that.
-        time.sleep(3)
-        copy(self.database(self.nodes[2]), SNAPSHOT)
+        revision = self.client().ask("get", "health")["header"]["revision"]
+
+        def is_current() -> bool:
+            file = copy(self.database(self.nodes[2]), SNAPSHOT)
+            return bool(json.loads(library("snapshot", "status", file, "--write-out=json"))["revision"] == revision)
+
+        # Writes reach the file some time after their answer.
+        until("a copy with the last write", is_current)
 
     def restore_one(self, node: Node, founders: list[Node]) -> None:
         library("snapshot", "status", SNAPSHOT)
