@@ -9,8 +9,6 @@
 mod api;
 mod assets;
 mod backup;
-mod cluster;
-mod connections;
 mod error;
 mod guard;
 mod host;
@@ -28,11 +26,9 @@ use hyper::body::Body;
 
 use api::Api;
 pub use backup::{Backup, Replay, Replayed};
-pub use cluster::{doctor, health, limits};
-pub use connections::{Connections, MetricsPage, Server};
 pub use error::ForeignSite;
 use error::{Code, Error};
-pub use host::{Host, Mode, Peers, Visitor};
+pub use host::{Host, Visitor};
 
 pub type Response = http::Response<Full<Bytes>>;
 type BoxError = Box<dyn std::error::Error + Send + Sync>;
@@ -56,11 +52,7 @@ impl Console {
         B::Error: Into<BoxError>,
     {
         let (head, body) = request.into_parts();
-        let refusal = if path.starts_with("/api/") {
-            Error::into_response
-        } else {
-            Error::into_text_response
-        };
+        let refusal = if path.starts_with("/api/") { error::as_json } else { error::as_text };
         guard::protected(self.route(path, head, body).await.unwrap_or_else(refusal))
     }
 
@@ -102,13 +94,4 @@ fn response(status: StatusCode, content_type: &'static str, body: impl Into<Byte
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(content_type));
     response
-}
-
-/// Parsers for tests/faults/fuzz.
-#[doc(hidden)]
-pub mod fuzzing {
-    /// Reads a page of metrics as the console does, and returns what the browser would get.
-    pub fn metrics(text: &str) -> String {
-        serde_json::json!(crate::cluster::Metrics::read(text)).to_string()
-    }
 }

@@ -20,127 +20,15 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_client::{Endpoint, Options, TlsError, spawn};
+use quorate_client::{Endpoint, Options, spawn};
+use quorate_health::Target;
 use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
-use crate::api::user_of_jwt;
-use crate::cluster::{Cluster, doctor, leader, limits, settled};
-use crate::error::Code;
-use crate::{Backup, Connections, Console, Host, Mode, Peers, Response, Visitor, guard};
+use crate::{Backup, Console, Host, Response, Visitor, guard};
 
 /// The pause after a failed accept, which usually means that file descriptors have run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
-
-/// The cluster that the command's flags name.
-pub struct Target {
-    connections: Arc<Connections>,
-    endpoints: Vec<Endpoint>,
-    user: Option<String>,
-    flags: Vec<String>,
-    backup: Option<Arc<Backup>>,
-}
-
-/// The error when no endpoint returned a member list.
-#[derive(Debug)]
-pub struct NoSurvey {
-    pub message: String,
-    pub hint: Option<String>,
-    /// Whether the credentials were rejected, in which case retrying does not help.
-    pub is_denied: bool,
-}
-
-impl Target {
-    /// `metrics_urls` serve the metrics of members whose client URLs do not.
-    ///
-    /// # Errors
-    /// If a TLS file is invalid.
-    pub fn new(
-        options: Options,
-        endpoints: Vec<Endpoint>,
-        metrics_urls: Vec<Endpoint>,
-        backup: Option<Backup>,
-    ) -> Result<Self, TlsError> {
-        let user = match (&options.credentials, options.headers.get("token")) {
-            (Some(credentials), _) => Some(credentials.name().to_owned()),
-            (None, Some(token)) => user_of_jwt(token),
-            (None, None) => options.security.common_name(),
-        };
-        let flags = flags(&options, &endpoints);
-        let connections = Arc::new(Connections::new(options)?.with_metrics_urls(metrics_urls));
-        Ok(Target { connections, endpoints, user, flags, backup: backup.map(Arc::new) })
-    }
-
-    /// A client with the credentials of the flags.
-    pub fn client(&self) -> quorate_client::Client {
-        self.connections.client(None, &self.endpoints)
-    }
-
-    /// A client of other endpoints, with the same credentials.
-    pub fn client_of(&self, endpoints: &[Endpoint]) -> quorate_client::Client {
-        self.connections.client(None, endpoints)
-    }
-
-    /// Surveys all members. `patience` is the timeout of each call, and `grace` is how long members
-    /// may disagree.
-    ///
-    /// # Errors
-    /// If no endpoint lists the members.
-    pub async fn survey(&self, patience: Duration, grace: Duration) -> Result<Cluster, NoSurvey> {
-        let found = settled(&Visitor { patience, ..self.visitor(None) }, grace).await;
-        found.map(|(_, cluster)| cluster).map_err(no_survey)
-    }
-
-    /// Sends `request` to every member. `listing` is the timeout for listing the members, and
-    /// `patience` the timeout for each member's response.
-    ///
-    /// # Errors
-    /// If no endpoint lists the members.
-    pub async fn ask_all<Q: prost::Message, R: limits::FromMember>(
-        &self,
-        method: quorate_client::Method<Q, R>,
-        request: &Q,
-        listing: Duration,
-        patience: Duration,
-    ) -> Result<Vec<limits::Answer<R>>, NoSurvey> {
-        let visitor = Visitor { patience: listing, ..self.visitor(None) };
-        limits::list_and_ask(visitor, method, request, patience).await.map_err(no_survey)
-    }
-
-    /// Whether members answer, but have no leader. This needs no login.
-    pub async fn is_leaderless(&self) -> bool {
-        leader::is_leaderless(&self.visitor(None)).await
-    }
-
-    /// Diagnoses the cluster. `patience` is the timeout of each call to a member.
-    pub async fn examine(&self, patience: Duration, checks: doctor::Checks) -> doctor::Report {
-        doctor::examine(Visitor { patience, ..self.visitor(None) }, checks).await
-    }
-
-    fn visitor(&self, token: Option<HeaderValue>) -> Visitor {
-        let Target { connections, endpoints, user, flags, backup } = self;
-        let dialer = connections.dialer();
-        let needs_tls = endpoints.iter().all(|endpoint| dialer.speaks_tls(endpoint));
-        Visitor {
-            mode: Mode::Command,
-            client: connections.client(token.as_ref(), endpoints),
-            servers: endpoints.iter().map(|at| connections.server(token.as_ref(), at)).collect(),
-            peers: Ok(Peers { connections: connections.clone(), needs_tls }),
-            patience: dialer.options().dial_timeout,
-            token,
-            user: user.clone(),
-            flags: flags.clone(),
-            has_password: dialer.options().credentials.is_some(),
-            backup: backup.clone(),
-            serializable: false,
-        }
-    }
-}
-
-fn no_survey(error: crate::error::Error) -> NoSurvey {
-    let is_denied = matches!(error.code, Code::Login | Code::Denied);
-    NoSurvey { is_denied, message: error.message, hint: error.hint }
-}
 
 /// Returns the flags for commands that the user copies. Paths are absolute, because a command may
 /// be pasted in any directory.
@@ -166,6 +54,7 @@ fn flags(options: &Options, endpoints: &[Endpoint]) -> Vec<String> {
 
 struct Command {
     target: Target,
+    backup: Option<Arc<Backup>>,
     address: SocketAddr,
 }
 
@@ -185,7 +74,13 @@ impl Host for Command {
     }
 
     fn visitor(&self, _: &Parts, token: Option<HeaderValue>) -> Visitor {
-        self.target.visitor(token)
+        let options = self.target.options();
+        Visitor {
+            access: self.target.access(token),
+            flags: flags(options, self.target.endpoints()),
+            has_password: options.credentials.is_some(),
+            backup: self.backup.clone(),
+        }
     }
 
     fn hold_socket(&self, _: &Parts) -> Option<BoxFuture<'static, ()>> {
@@ -219,8 +114,9 @@ impl Listener {
         format!("http://{}/{}/", self.address, self.secret)
     }
 
-    pub async fn serve(self, target: Target) -> Infallible {
-        let console = Console::new(Arc::new(Command { target, address: self.address }));
+    pub async fn serve(self, target: Target, backup: Option<Backup>) -> Infallible {
+        let command = Command { target, backup: backup.map(Arc::new), address: self.address };
+        let console = Console::new(Arc::new(command));
         let served = Arc::new((console, self.secret));
         loop {
             let Ok((stream, _)) = self.socket.accept().await else {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_console::doctor::{Checks, Problem, Report, Severity};
-use quorate_console::health::Verdict;
+use quorate_health::doctor::{Checks, Problem, Report, Severity};
+use quorate_health::verdict::Verdict;
 
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
@@ -37,7 +37,7 @@ pub async fn run(
 ) -> Result<(), Failure> {
     let is_json = wants_json(globals)?;
     let timeout = globals.command_timeout.max(COSTLY_TIMEOUT);
-    let target = survey::target(globals, metrics, timeout, None)?;
+    let target = survey::target(globals, metrics, timeout)?;
     if hash {
         tell("warning: --hash pauses the writes of each etcd member in turn");
     }

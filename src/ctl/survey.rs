@@ -4,8 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{Endpoint, Options};
-use quorate_console::Backup;
-use quorate_console::standalone::Target;
+use quorate_health::Target;
 
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -28,10 +27,9 @@ pub fn target(
     globals: &Globals,
     metrics: MetricsUrls,
     call_timeout: Duration,
-    backup: Option<Backup>,
 ) -> Result<Target, Failure> {
     let options = Options { call_timeout: Some(call_timeout), ..globals.access()?.options };
-    target_with(globals, options, metrics, backup)
+    target_with(globals, options, metrics)
 }
 
 /// Like [`target`], but each survey lets the members prove a write on their disks.
@@ -39,16 +37,15 @@ pub fn probing_target(globals: &Globals, metrics: MetricsUrls) -> Result<Target,
     let call_timeout = Some(globals.command_timeout);
     let mut options = Options { call_timeout, ..globals.access()?.options };
     options.headers.insert(quorate_proto::PROBE_DISKS, http::HeaderValue::from_static("true"));
-    target_with(globals, options, metrics, None)
+    target_with(globals, options, metrics)
 }
 
 fn target_with(
     globals: &Globals,
     options: Options,
     metrics: MetricsUrls,
-    backup: Option<Backup>,
 ) -> Result<Target, Failure> {
     let endpoints = globals.endpoints()?.into_iter().map(|server| server.endpoint).collect();
-    Target::new(options, endpoints, metrics.metrics_urls, backup)
+    Target::new(options, endpoints, metrics.metrics_urls)
         .map_err(|error| Failure::arguments(error.to_string()))
 }

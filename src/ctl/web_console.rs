@@ -91,7 +91,7 @@ fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
 async fn serve(Cli { globals, listen, metrics, backup }: Cli) -> Result<(), Failure> {
     let backup = backup_of(&backup)?;
     let globals = globals.discovered().await?;
-    let target = survey::target(&globals, metrics, globals.command_timeout, backup)?;
+    let target = survey::target(&globals, metrics, globals.command_timeout)?;
     let listener = Listener::bind(listen).await.map_err(|error| {
         Failure::new(Exit::Error, format!("cannot listen on {listen}: {error}"))
             .hint("choose another port with --listen")
@@ -114,7 +114,7 @@ async fn serve(Cli { globals, listen, metrics, backup }: Cli) -> Result<(), Fail
     let serve = async {
         output::line(format_args!("{url}"))?;
         tell("Open this address in a browser. It holds a secret. Ctrl-C ends the console.");
-        match listener.serve(target).await {}
+        match listener.serve(target, backup).await {}
     };
     // `biased` installs the signal handlers before the URL is printed.
     tokio::select! {

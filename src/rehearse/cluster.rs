@@ -1,6 +1,7 @@
 //! Checks the running cluster with the health model that `ctl doctor` uses.
 
-use quorate_console::health::{Claim, Cluster, Verdict};
+use quorate_health::Cluster;
+use quorate_health::verdict::{Claim, Verdict};
 
 use crate::report::{Stop, failed, not_made};
 

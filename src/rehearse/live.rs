@@ -7,10 +7,9 @@ use std::time::{Duration, Instant};
 
 use quorate_client::{Client, Dialer, Endpoint, Options, ServerError, Stream, methods, v2};
 use quorate_config::DEFAULT_QUOTA_BYTES;
-use quorate_console::doctor::GRACE;
-use quorate_console::health::Cluster;
-use quorate_console::standalone;
 use quorate_ctl::program::Failure;
+use quorate_health::Cluster;
+use quorate_health::doctor::GRACE;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::mvccpb::event::EventType;
@@ -105,8 +104,7 @@ impl Target {
     pub fn survey(&self, live: &Live<'_>) -> Result<Cluster, Stop> {
         let endpoints =
             if self.is_guessed { vec![live.endpoint.clone()] } else { self.endpoints.clone() };
-        let all =
-            standalone::Target::new(self.options.clone(), endpoints, self.pages.clone(), None)?;
+        let all = quorate_health::Target::new(self.options.clone(), endpoints, self.pages.clone())?;
         let found = live.context.wait(COSTLY_TIMEOUT, all.survey(self.timeout, GRACE))?;
         found.map_err(|error| not_made(error.message))
     }

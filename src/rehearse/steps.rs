@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 
 use quorate_backup::read::Replayer;
-use quorate_console::health::{Cluster, Id, Member};
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
+use quorate_health::{Cluster, Id, Member};
 use quorate_proto::walpb;
 use quorate_storage::offline::backend::{Backend, NamedEngine};
 use quorate_storage::offline::restore::{Plan, Staging};

@@ -30,10 +30,10 @@ pub async fn history(visitor: &Visitor, request: HistoryRequest) -> Result<Value
         revision: request.before.0,
         limit: request.limit.0 as u32,
     };
-    let history = visitor.inspector().history(&request).await?;
+    let history = visitor.access.inspector().history(&request).await?;
     let (mut revisions, mut changes) = (Vec::new(), Vec::new());
     let numbers = Vec::from_iter(history.revisions.iter().map(|it| it.revision));
-    let times = visitor.inspector().times_of(&numbers).await?;
+    let times = visitor.access.inspector().times_of(&numbers).await?;
     for (found, time) in history.revisions.into_iter().zip(times) {
         let inspect::Revision { revision, puts, deletes, common_prefix, events } = found;
         revisions.push(json!({
@@ -71,7 +71,7 @@ pub struct RevisionRequest {
 }
 
 pub async fn revision(visitor: &Visitor, request: RevisionRequest) -> Result<Value, Error> {
-    let at = visitor.inspector().revision_at(request.time).await?;
+    let at = visitor.access.inspector().revision_at(request.time).await?;
     Ok(json!({ "revision": at.revision, "latest": at.latest }))
 }
 
@@ -153,7 +153,7 @@ pub async fn diff(visitor: &Visitor, request: DiffRequest) -> Result<Value, Erro
     let saved = saved(state.as_deref());
     let mut asked =
         inspect::DiffRequest { keys, from, to: request.to.0, limit: 1000, ..Default::default() };
-    let (inspector, mut counts, mut changes) = (visitor.inspector(), [0_u64; 3], Vec::new());
+    let (inspector, mut counts, mut changes) = (visitor.access.inspector(), [0_u64; 3], Vec::new());
     loop {
         let page = inspector.diff(&asked, saved.as_ref()).await?;
         for change in page.changes {

@@ -42,10 +42,10 @@ async fn read(
     let request = pb::RangeRequest {
         key,
         revision,
-        serializable: visitor.serializable,
+        serializable: visitor.access.serializable,
         ..Default::default()
     };
-    let reply = visitor.client.call(methods::RANGE, &request).await?;
+    let reply = visitor.access.client.call(methods::RANGE, &request).await?;
     let row = reply.kvs.first().map(|row| row.parse()).transpose().map_err(Error::malformed)?;
     Ok((row, reply.header.map_or(0, |header| header.revision)))
 }
@@ -119,12 +119,13 @@ async fn write(visitor: &Visitor, key: Bytes, seen: i64, op: Op) -> Result<Value
     };
     let success = vec![pb::RequestOp { request: Some(op) }];
     let txn = pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
-    let reply = visitor.client.call(methods::TXN, &txn).await.map_err(|failed| {
-        match failed.error.is_of_endpoint() && !failed.error.is_before_execution() {
-            true => Error::from(failed).hint("It may have been written. Load the key again."),
-            false => Error::from(failed),
-        }
-    })?;
+    let reply =
+        visitor.access.client.call(methods::TXN, &txn).await.map_err(|failed| {
+            match failed.error.is_of_endpoint() && !failed.error.is_before_execution() {
+                true => Error::from(failed).hint("It may have been written. Load the key again."),
+                false => Error::from(failed),
+            }
+        })?;
     if !reply.succeeded {
         return Err(changed());
     }

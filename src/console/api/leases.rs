@@ -34,12 +34,13 @@ async fn read(
     keys: bool,
 ) -> Result<Option<pb::LeaseTimeToLiveResponse>, Error> {
     let request = pb::LeaseTimeToLiveRequest { id: id.0.cast_signed(), keys };
-    let lease = visitor.client.call(methods::LEASE_TIME_TO_LIVE, &request).await?;
+    let lease = visitor.access.client.call(methods::LEASE_TIME_TO_LIVE, &request).await?;
     Ok(Some(lease).filter(|lease| lease.ttl >= 0))
 }
 
 pub async fn list(visitor: &Visitor, request: ListRequest) -> Result<Value, Error> {
-    let all = visitor.client.call(methods::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await?.leases;
+    let all =
+        visitor.access.client.call(methods::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await?.leases;
     let ids = all.iter().map(|lease| Id(lease.id.cast_unsigned()));
     let mut ids: Vec<_> = ids.filter(|id| Some(*id) > request.after).collect();
     ids.sort_unstable();

@@ -6,6 +6,7 @@ mod leases;
 mod plan_store;
 mod plans;
 mod session;
+mod top;
 mod tree;
 mod users;
 mod watch;
@@ -27,10 +28,9 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use self::plan_store::PlanStore;
-pub use self::session::user_of_jwt;
 use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
-use crate::{BoxError, Response, cluster, json};
+use crate::{BoxError, Response, json};
 
 /// The maximum number of concurrent requests. Further requests wait. The limit is needed because
 /// the requests' JSON does not count towards a member's memory budget.
@@ -84,12 +84,12 @@ impl Api {
         let body = read(body).await?;
         let local = route.strip_prefix("local/").filter(|route| LOCAL_ROUTES.contains(route));
         let mut visitor = session::visitor(&*self.host, &head, token)?;
-        visitor.serializable = local.is_some();
+        visitor.access.serializable = local.is_some();
         match dispatch(local.unwrap_or(route), &self.plans, &visitor, &body)?.await {
             // A write keeps its original error, which matters more because it says whether the
             // write may have been applied.
             Err(error) if !matches!(route, "put" | "delete") => {
-                Err(cluster::leader::explain(&visitor, error).await)
+                Err(quorate_health::leader::explain(&visitor.access, error).await)
             }
             reply => reply,
         }
@@ -105,9 +105,9 @@ fn dispatch<'a>(
     match route {
         "session" => run(body, |request| session::session(visitor, request)),
         "login" => run(body, |request| session::login(visitor, request)),
-        "cluster" => run(body, |json::Empty {}| cluster::overview(visitor)),
-        "top" => run(body, |request| cluster::top(visitor, request)),
-        "limits" => run(body, |json::Empty {}| cluster::limits::overview(visitor)),
+        "cluster" => run(body, |json::Empty {}| quorate_health::overview(&visitor.access)),
+        "top" => run(body, |request| top::top(&visitor.access, request)),
+        "limits" => run(body, |json::Empty {}| quorate_health::limits::overview(&visitor.access)),
         "ls" => run(body, |request| tree::ls(visitor, request)),
         "search" => run(body, |request| tree::search(visitor, request)),
         "du" => run(body, |request| tree::du(visitor, request)),

@@ -79,11 +79,11 @@ impl PlanStore {
     /// Returns one of the visitor's plans. Access is checked with the cluster on each call, because
     /// the name that comes with a token is not verified, and roles can change.
     pub async fn get(&self, visitor: &Visitor, id: &str) -> Result<Arc<Plan>, Error> {
-        let plan = self.find(visitor.user.as_deref(), id).ok_or_else(|| {
+        let plan = self.find(visitor.access.user.as_deref(), id).ok_or_else(|| {
             Error::new(Code::NotFound, "this plan has expired, is written, or is another user's")
                 .hint("Plan again.")
         })?;
-        visitor.inspector().check_access(&plan).await?;
+        visitor.access.inspector().check_access(&plan).await?;
         Ok(plan)
     }
 

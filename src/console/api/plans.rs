@@ -15,8 +15,9 @@ use super::history::{Source, backup, kind, saved, sizes};
 use super::keys::{entry, selected};
 use super::plan_store::PlanStore;
 use crate::error::{Code, Error};
-use crate::host::{Mode, Visitor};
+use crate::host::Visitor;
 use crate::json::{Base64, Revision};
+use quorate_health::Mode;
 
 /// The maximum number of keys listed in a response. The counts include all keys.
 const LISTED_MAX: usize = 1000;
@@ -24,7 +25,7 @@ const LISTED_MAX: usize = 1000;
 /// Returns the memory limit for all plans together. In a member, plans do not count towards the
 /// memory budget.
 fn capacity(visitor: &Visitor) -> usize {
-    if visitor.mode == Mode::Member { 128 << 20 } else { 1 << 30 }
+    if visitor.access.mode == Mode::Member { 128 << 20 } else { 1 << 30 }
 }
 
 #[derive(Deserialize)]
@@ -64,7 +65,7 @@ async fn plan_revert(
     let max_bytes = capacity(visitor) as u64;
     let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes };
     let request = inspect::RevertRequest { keys, revision, base, delete_newer, options };
-    let plan = visitor.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
+    let plan = visitor.access.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
     if let Some(state) = &state {
         state.planned_at.get_or_init(|| plan.base);
     }
@@ -100,10 +101,10 @@ pub async fn apply_revert(
         selection.exclude = whole.at_risk(Risk::DetachesLease).map(|it| it.key.clone()).collect();
     }
     let plan = whole.clone().select(&selection);
-    let outcome = visitor.inspector().apply(&plan, |_| true).await;
+    let outcome = visitor.access.inspector().apply(&plan, |_| true).await;
     // These callers never drop the plan that `revert/plan` stored, so they would fill the store.
     if outcome.error.is_none() {
-        store.remove_equal(visitor.user.as_deref(), &whole);
+        store.remove_equal(visitor.access.user.as_deref(), &whole);
     }
     Ok(reported(&plan, outcome, None))
 }
@@ -136,7 +137,7 @@ pub async fn undo(
         options: PlanOptions { only_missing: false, with_leases, unmarked, max_bytes },
     };
     let _turn = store.turn.lock().await;
-    keep(store, visitor, visitor.inspector().plan_undo(&request).await?, None)
+    keep(store, visitor, visitor.access.inspector().plan_undo(&request).await?, None)
 }
 
 fn risk_name(risk: Risk) -> &'static str {
@@ -209,7 +210,7 @@ fn keep(
     backup_state: Option<&str>,
 ) -> Result<Value, Error> {
     let plan = Arc::new(plan);
-    let id = store.insert(visitor.user.clone(), plan.clone(), capacity(visitor))?;
+    let id = store.insert(visitor.access.user.clone(), plan.clone(), capacity(visitor))?;
     Ok(described(&id, &plan, backup_state))
 }
 
@@ -317,7 +318,7 @@ pub async fn apply(
         return Err(Error::invalid("the plan deletes Kubernetes objects without their finalizers")
             .hint("Use kubectl, untick them, or agree to delete them."));
     }
-    let outcome = visitor.inspector().apply(&plan, |_| true).await;
+    let outcome = visitor.access.inspector().apply(&plan, |_| true).await;
     let rest = Plan::clone(&whole).rest(&plan, &outcome);
     let rest = if rest.changes.is_empty() && rest.conflicts.is_empty() {
         store.remove(&request.plan);

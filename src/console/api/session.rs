@@ -4,14 +4,15 @@ use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
 use http::HeaderValue;
 use http::request::Parts;
 use quorate_client::{ServerError, methods};
+use quorate_health::leader::is_leaderless;
+use quorate_health::{Mode, user_of_jwt};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::users::{Permission, ROOT, permissions_of, roles_of};
-use crate::cluster::leader::is_leaderless;
 use crate::error::{Code, Error};
-use crate::host::{Host, Mode, Visitor};
+use crate::host::{Host, Visitor};
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -46,7 +47,8 @@ enum Standing {
 }
 
 pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Session, Error> {
-    let user = visitor.user.clone().or(request.user.filter(|_| visitor.token.is_some()));
+    let user =
+        visitor.access.user.clone().or(request.user.filter(|_| visitor.access.token.is_some()));
     let standing = match standing(visitor, user.as_deref()).await {
         Err(error) if error.code == Code::Login => Standing::Stranger,
         // This happens with a client certificate that has no name.
@@ -56,13 +58,13 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     let user = user.filter(|_| matches!(standing, Standing::Root | Standing::User(_)));
     let mut command = vec!["quorate".to_owned(), "ctl".to_owned()];
     command.extend(visitor.flags.iter().cloned());
-    if visitor.token.is_some() || visitor.has_password {
+    if visitor.access.token.is_some() || visitor.has_password {
         command.extend(user.iter().map(|user| format!("--user={user}")));
     }
     let needs_login = matches!(standing, Standing::Stranger);
-    let login_blocked = needs_login && is_leaderless(visitor).await;
+    let login_blocked = needs_login && is_leaderless(&visitor.access).await;
     Ok(Session {
-        mode: visitor.mode,
+        mode: visitor.access.mode,
         version: env!("CARGO_PKG_VERSION"),
         auth_enabled: !matches!(standing, Standing::Open),
         needs_login,
@@ -80,7 +82,7 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
 }
 
 async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {
-    let client = &visitor.client;
+    let client = &visitor.access.client;
     // Reading users needs a quorum, but the page has to open without one, when it is needed most.
     // So the access level is guessed. The guess only affects the UI, and the cluster still checks
     // each call.
@@ -95,7 +97,7 @@ async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Err
             Ok(_) => Ok(Standing::Root),
             Err(error) => match Error::from(error) {
                 error if error.code != Code::Denied => Err(error),
-                _ if visitor.token.is_some() => Ok(Standing::User(Vec::new())),
+                _ if visitor.access.token.is_some() => Ok(Standing::User(Vec::new())),
                 _ => Ok(Standing::Stranger),
             },
         };
@@ -122,7 +124,7 @@ async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Err
 }
 
 pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
-    let client = &visitor.client;
+    let client = &visitor.access.client;
     let error = match client.call(methods::AUTH_STATUS, &pb::AuthStatusRequest {}).await {
         Ok(status) => return Ok(status.enabled),
         Err(error) => Error::from(error),
@@ -144,12 +146,6 @@ pub(super) async fn is_auth_enabled(visitor: &Visitor) -> Result<bool, Error> {
     }
 }
 
-/// Returns the user name in a JWT. The token is not verified, so the name is only for display.
-pub fn user_of_jwt(token: &HeaderValue) -> Option<String> {
-    let claims = BASE64_URL_SAFE_NO_PAD.decode(token.to_str().ok()?.split('.').nth(1)?).ok()?;
-    Some(serde_json::from_slice::<Value>(&claims).ok()?["username"].as_str()?.to_owned())
-}
-
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct LoginRequest {
@@ -160,7 +156,7 @@ pub struct LoginRequest {
 pub async fn login(visitor: &Visitor, request: LoginRequest) -> Result<Value, Error> {
     let name = BASE64_URL_SAFE_NO_PAD.encode(&request.user);
     let request = pb::AuthenticateRequest { name: request.user, password: request.password };
-    let token = visitor.client.call(methods::AUTHENTICATE, &request).await?.token;
+    let token = visitor.access.client.call(methods::AUTHENTICATE, &request).await?.token;
     // The name is prefixed to the token, because a simple token does not include it, and a user's
     // roles can only be read by name.
     Ok(json!({ "token": format!("{name}:{token}") }))
@@ -180,5 +176,7 @@ pub fn visitor(host: &dyn Host, head: &Parts, shown: Option<&str>) -> Result<Vis
     })?;
     let name = BASE64_URL_SAFE_NO_PAD.decode(name).ok().and_then(|it| String::from_utf8(it).ok());
     let user = name.filter(|name| !name.is_empty()).or_else(|| user_of_jwt(&token));
-    Ok(Visitor { user, ..host.visitor(head, Some(token)) })
+    let mut visitor = host.visitor(head, Some(token));
+    visitor.access.user = user;
+    Ok(visitor)
 }

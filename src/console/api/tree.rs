@@ -76,7 +76,7 @@ async fn page(
         search,
     };
     let Listing { revision, entries, next, restricted } =
-        visitor.inspector().list(&request).await?;
+        visitor.access.inspector().list(&request).await?;
     let rows = entries.into_iter().map(|entry| match entry {
         Entry::Directory { prefix, keys } => {
             json!({ "kind": "folder", "key": Base64(prefix), "keys": keys })
@@ -138,7 +138,7 @@ pub async fn du(visitor: &Visitor, request: DuRequest) -> Result<Value, Error> {
         limit: GROUPS_MAX as u32,
         kinds,
     };
-    let usage = visitor.inspector().usage(&request).await?;
+    let usage = visitor.access.inspector().usage(&request).await?;
     let mut groups = if kinds { by_kind(&usage) } else { by_prefix(&usage) };
     groups.sort_by_key(|group| std::cmp::Reverse(group.bytes));
     groups.truncate(GROUPS_MAX);

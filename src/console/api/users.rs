@@ -59,7 +59,7 @@ pub async fn permissions_of(client: &Client, role: &str) -> Result<Vec<Permissio
 }
 
 pub async fn list(visitor: &Visitor) -> Result<Value, Error> {
-    let client = &visitor.client;
+    let client = &visitor.access.client;
     let users = client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await?.users;
     let users = stream::iter(users).map(|name| async move {
         Ok::<_, Error>(json!({ "roles": roles_of(client, &name).await?, "name": name }))

@@ -208,7 +208,7 @@ async fn follow(
     watch: Watch,
     updates: &mpsc::Sender<Update>,
 ) -> Result<Infallible, Error> {
-    let client = visitor(host, head, watch.token.as_deref())?.client;
+    let client = visitor(host, head, watch.token.as_deref())?.access.client;
     let (id, span) = (watch.id, selected(watch.key, watch.prefix)?.span()?);
     let create = pb::WatchCreateRequest {
         range_end: if watch.prefix { span.range_end() } else { Default::default() },

@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::methods;
-use quorate_console::limits::{Answer, Miss};
 use quorate_core::admission::top::Name;
 use quorate_core::limits::{DURATION_MAX, Measure, Rule};
 use quorate_flags::duration::GoDuration;
+use quorate_health::limits::{Answer, Miss};
 use quorate_proto::quoratepb as pb;
 
 use super::{ANY_QUOTA, Members, message, report};

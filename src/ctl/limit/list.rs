@@ -6,9 +6,9 @@ use std::time::Duration;
 use clap::Args;
 use quorate_client::methods;
 use quorate_config::limits;
-use quorate_console::limits::{LimitRow, Miss, NameRow, Overview, RuleRow};
 use quorate_core::limits::{Measure, NAMES_MAX, NEARLY_FULL, share};
 use quorate_flags::duration::GoDuration;
+use quorate_health::limits::{LimitRow, Miss, NameRow, Overview, RuleRow};
 use quorate_proto::quoratepb as pb;
 
 use super::{ANY_QUOTA, Members, message};

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use quorate_client::{Method, methods};
-use quorate_console::limits::{Answer, FromMember, Miss};
-use quorate_console::standalone::Target;
 use quorate_core::limits::Rule;
+use quorate_health::Target;
+use quorate_health::limits::{Answer, FromMember, Miss};
 use quorate_proto::quoratepb as pb;
 use serde_json::json;
 
@@ -64,8 +64,7 @@ struct Members {
 impl Members {
     /// `longest` is the upper bound for the timeout of any call.
     fn new(globals: &Globals, longest: Duration) -> Result<Self, Failure> {
-        let target =
-            survey::target(globals, MetricsUrls { metrics_urls: Vec::new() }, longest, None)?;
+        let target = survey::target(globals, MetricsUrls { metrics_urls: Vec::new() }, longest)?;
         Ok(Members { target, patience: globals.command_timeout })
     }
 

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use quorate_client::{CallError, Client, ServerError, methods};
-use quorate_console::health::Cluster;
+use quorate_health::Cluster;
 use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout};

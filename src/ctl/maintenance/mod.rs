@@ -1,5 +1,5 @@
 //! `ok-to-stop`, `member roll` and `member replace`. They use only etcd's RPCs and metrics, and
-//! share one health check: [`quorate_console::health::Window`].
+//! share one health check: [`quorate_health::verdict::Window`].
 
 mod exclusion;
 mod observer;
@@ -8,7 +8,7 @@ pub mod replace;
 pub mod roll;
 
 use quorate_client::{Endpoint, ServerError, methods};
-use quorate_console::health::{Cluster, Id, Member};
+use quorate_health::{Cluster, Id, Member};
 use quorate_proto::etcdserverpb as pb;
 
 use self::observer::Observer;

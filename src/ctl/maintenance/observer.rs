@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_console::doctor::GRACE;
-use quorate_console::health::{Answer, Claim, Cluster, Goal, State, Verdict, Window};
-use quorate_console::standalone::{NoSurvey, Target};
+use quorate_health::doctor::GRACE;
+use quorate_health::verdict::{Answer, Claim, Goal, Verdict, Window};
+use quorate_health::{Cluster, State};
+use quorate_health::{NoSurvey, Target};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::refusal;

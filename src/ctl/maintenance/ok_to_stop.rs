@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
-use quorate_console::health::Goal;
+use quorate_health::verdict::Goal;
 use serde_json::json;
 use tokio::time::Instant;
 

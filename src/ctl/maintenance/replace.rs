@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{ClientError, methods};
-use quorate_console::health::{Cluster, Goal, Id, Member, State};
+use quorate_health::verdict::Goal;
+use quorate_health::{Cluster, Id, Member, State};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::Instant;
 

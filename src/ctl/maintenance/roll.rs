@@ -4,7 +4,8 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_console::health::{Cluster, Goal, Id, Member};
+use quorate_health::verdict::Goal;
+use quorate_health::{Cluster, Id, Member};
 use tokio::time::timeout;
 
 use super::exclusion::Exclusion;

@@ -24,9 +24,8 @@ use http::uri::Authority;
 use http::{HeaderMap, HeaderValue, Method, StatusCode};
 use quorate_client::{Client, Dialer, Options, Security};
 use quorate_config::Config;
-use quorate_console::{
-    Connections, Console, ForeignSite, Host, MetricsPage, Mode, Peers, Server, Visitor,
-};
+use quorate_console::{Console, ForeignSite, Host, Visitor};
+use quorate_health::{Access, Connections, MetricsPage, Mode, Peers, Server};
 use quorate_server::admission::memory_budget::Account;
 use quorate_server::api::console::connector;
 use quorate_server::api::http::audit::Denial;
@@ -168,7 +167,7 @@ impl Host for MemberHost {
         let host = head.headers.get(HOST).and_then(|host| host.to_str().ok());
         let host = head.uri.authority().map(Authority::as_str).or(host).unwrap_or_default();
         let scheme = if is_tls { "https" } else { "http" };
-        Visitor {
+        let access = Access {
             mode: Mode::Member,
             servers: vec![Server { client: client.clone(), metrics }],
             client,
@@ -181,10 +180,13 @@ impl Host for MemberHost {
             patience: TIMEOUT,
             token,
             user,
+            serializable: false,
+        };
+        Visitor {
+            access,
             flags: vec![format!("--endpoints={scheme}://{host}")],
             has_password: false,
             backup: None,
-            serializable: false,
         }
     }
 

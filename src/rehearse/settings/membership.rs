@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use quorate_config::{Config, Url};
-use quorate_console::health::{Cluster, Member};
+use quorate_health::{Cluster, Member};
 
 use crate::Handshake;
 use crate::context::Context;

@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use engine_api::Options;
 use quorate_config::{Asked, Config, LogOutput, Notice, Surroundings, yaml};
-use quorate_console::health::{Cluster, Member};
+use quorate_health::{Cluster, Member};
 use quorate_storage::FileError;
 
 use crate::Cli;

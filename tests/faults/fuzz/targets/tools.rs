@@ -74,7 +74,7 @@ pub fn failpoint_request(data: &[u8]) {
 
 /// The page `/metrics` of a member, as the console reads it.
 pub fn metrics_page(data: &[u8]) {
-    let figures = quorate_console::fuzzing::metrics(&String::from_utf8_lossy(data));
+    let figures = quorate_health::fuzzing::metrics(&String::from_utf8_lossy(data));
     let figures: serde_json::Value = serde_json::from_str(&figures).expect("the figures are JSON");
     for histogram in figures["histograms"].as_object().expect("a map").values() {
         let bounds = histogram["bounds"].as_array().expect("a list");

@@ -10,29 +10,29 @@ use quorate_client::methods;
 use quorate_proto::{PROBE_DISKS, etcdserverpb as pb, quoratepb};
 use tokio::time::{sleep, timeout};
 
-use super::metrics::Certificate;
-use super::roster::{Listed, Roster, in_time, view_of};
-use super::{Cluster, Member, Metrics, Progress, State, Status, View};
+use crate::Id;
+use crate::access::{Access, Mode};
 use crate::connections::{MetricsPage, Server};
 use crate::error::{Code, Error};
-use crate::host::{Mode, Visitor};
-use crate::json::Id;
+use crate::metrics::Certificate;
+use crate::roster::{Listed, Roster, in_time, view_of};
+use crate::{Cluster, Member, Metrics, Progress, State, Status, View};
 
 /// The pause before a survey is repeated.
 const SETTLE_PAUSE: Duration = Duration::from_millis(500);
 const LEARNER_POLL: Duration = Duration::from_millis(100);
 
-pub async fn overview(visitor: &Visitor) -> Result<Cluster, Error> {
-    Ok(settled(visitor, SETTLE_PAUSE).await?.1)
+pub async fn overview(access: &Access) -> Result<Cluster, Error> {
+    Ok(settled(access, SETTLE_PAUSE).await?.1)
 }
 
 /// Repeats the survey for up to `grace` while members disagree. Members are not queried at the same
 /// instant, so an election or a restart briefly looks like a disagreement.
-pub async fn settled(visitor: &Visitor, grace: Duration) -> Result<(Roster, Cluster), Error> {
+pub async fn settled(access: &Access, grace: Duration) -> Result<(Roster, Cluster), Error> {
     let mut first_end = None;
     loop {
-        let roster = Roster::read(visitor).await?;
-        let cluster = survey(visitor, &roster).await;
+        let roster = Roster::read(access).await?;
+        let cluster = survey(access, &roster).await;
         let waited = first_end.map_or(Duration::ZERO, |end: Instant| end.elapsed());
         if !cluster.health.may_be_momentary() || waited >= grace {
             return Ok((roster, cluster));
@@ -43,12 +43,12 @@ pub async fn settled(visitor: &Visitor, grace: Duration) -> Result<(Roster, Clus
 }
 
 /// Surveys the cluster once. The result lists the members in the order of `roster`.
-async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
-    let mut found = join_all(roster.members.iter().map(|listed| find(visitor, listed))).await;
+async fn survey(access: &Access, roster: &Roster) -> Cluster {
+    let mut found = join_all(roster.members.iter().map(|listed| find(access, listed))).await;
     let statuses = found.iter().filter_map(|it| it.member.status.as_ref());
     let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
     let learners = found.iter_mut().filter(|it| it.member.learner);
-    join_all(learners.map(|learner| wait_for_learner(visitor, learner, committed))).await;
+    join_all(learners.map(|learner| wait_for_learner(access, learner, committed))).await;
     let mut members = Vec::from_iter(found.into_iter().map(|it| it.member));
     judge_by_peers(&mut members);
     let mut cluster = Cluster {
@@ -62,7 +62,7 @@ async fn survey(visitor: &Visitor, roster: &Roster) -> Cluster {
         problems: Vec::new(),
         endpoints: roster.endpoints.clone(),
         live_bytes: None,
-        is_probed: visitor.peers.as_ref().is_ok_and(|peers| {
+        is_probed: access.peers.as_ref().is_ok_and(|peers| {
             peers.connections.dialer().options().headers.contains_key(PROBE_DISKS)
         }),
     };
@@ -77,12 +77,12 @@ struct Found<'a> {
     is_misdirected: bool,
 }
 
-async fn find<'a>(visitor: &Visitor, listed: &'a Listed) -> Found<'a> {
-    let found = examine(visitor, listed, listed.servers.as_deref()).await;
+async fn find<'a>(access: &Access, listed: &'a Listed) -> Found<'a> {
+    let found = examine(access, listed, listed.servers.as_deref()).await;
     if !found.is_misdirected || listed.fallback.is_empty() {
         return found;
     }
-    let direct = examine(visitor, listed, Ok(&listed.fallback)).await;
+    let direct = examine(access, listed, Ok(&listed.fallback)).await;
     if direct.member.status.is_some() { direct } else { found }
 }
 
@@ -103,15 +103,14 @@ fn check_sender(id: Id, header: Option<pb::ResponseHeader>) -> Result<(), Miss> 
     if header.member_id == id.0 { Ok(()) } else { Err(Miss::Other(header)) }
 }
 
-async fn status(visitor: &Visitor, server: &Server, id: Id) -> Result<pb::StatusResponse, Miss> {
-    let reply =
-        in_time(visitor, server.client.call(methods::STATUS, &pb::StatusRequest {})).await?;
+async fn status(access: &Access, server: &Server, id: Id) -> Result<pb::StatusResponse, Miss> {
+    let reply = in_time(access, server.client.call(methods::STATUS, &pb::StatusRequest {})).await?;
     check_sender(id, reply.header)?;
     Ok(reply)
 }
 
 async fn examine<'a>(
-    visitor: &Visitor,
+    access: &Access,
     listed: &Listed,
     servers: Result<&'a [Server], &Error>,
 ) -> Found<'a> {
@@ -129,7 +128,7 @@ async fn examine<'a>(
         view: None,
     };
     let asked = match servers {
-        Ok(servers) => ask(visitor, servers, &mut member).await,
+        Ok(servers) => ask(access, servers, &mut member).await,
         Err(error) => Err(Miss::Failed(error.clone())),
     };
     let is_misdirected = match asked {
@@ -145,7 +144,7 @@ async fn examine<'a>(
         Err(Miss::Failed(error)) => {
             let is_down = error.code == Code::Unavailable;
             member.state = if is_down { State::Down } else { State::Unknown };
-            member.note = Some(with_advice(error.message, visitor.mode));
+            member.note = Some(with_advice(error.message, access.mode));
             false
         }
     };
@@ -155,22 +154,22 @@ async fn examine<'a>(
 /// Fills in `member` from the first of `servers` that responds with its ID. Returns that server,
 /// and whether its metrics came from a different server.
 async fn ask<'a>(
-    visitor: &Visitor,
+    access: &Access,
     servers: &'a [Server],
     member: &mut Member,
 ) -> Result<(&'a Server, bool), Miss> {
     let id = member.id;
     let first = |server: &'a Server| {
-        Box::pin(async move { status(visitor, server, id).await.map(|reply| (reply, server)) })
+        Box::pin(async move { status(access, server, id).await.map(|reply| (reply, server)) })
     };
     let ((before, server), _) = select_ok(Vec::from_iter(servers.iter().map(first))).await?;
     let started = Instant::now();
-    let reply = status(visitor, server, id).await?;
+    let reply = status(access, server, id).await?;
     let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
-    let after = status(visitor, server, id).await?;
-    // The metrics are read only after the member has accepted the visitor's credentials.
+    let after = status(access, server, id).await?;
+    // The metrics are read only after the member has accepted the user's credentials.
     let (proved, metrics) =
-        tokio::join!(prove(visitor, server, id, &after), scrape(visitor, server, id));
+        tokio::join!(prove(access, server, id, &after), scrape(access, server, id));
     let (progress, list) = proved?;
     let is_misdirected = matches!(metrics, Err(NoMetrics::OtherServer));
     match metrics {
@@ -208,7 +207,7 @@ async fn ask<'a>(
 /// Checks that a voter has caught up with a linearizable call, which it answers only after applying
 /// everything that a quorum has committed. Also returns its member list.
 async fn prove(
-    visitor: &Visitor,
+    access: &Access,
     server: &Server,
     id: Id,
     status: &pb::StatusResponse,
@@ -218,7 +217,7 @@ async fn prove(
     }
     let list = |linearizable| async move {
         let request = pb::MemberListRequest { linearizable };
-        let reply = in_time(visitor, server.client.call(methods::MEMBER_LIST, &request)).await?;
+        let reply = in_time(access, server.client.call(methods::MEMBER_LIST, &request)).await?;
         check_sender(id, reply.header).map(|()| reply.members)
     };
     let progress = if status.leader == 0 {
@@ -228,7 +227,7 @@ async fn prove(
         // also proves progress, because that check follows the read index.
         let request =
             pb::RangeRequest { key: "health".into(), count_only: true, ..Default::default() };
-        match in_time(visitor, server.client.call(methods::RANGE, &request)).await {
+        match in_time(access, server.client.call(methods::RANGE, &request)).await {
             Ok(reply) => check_sender(id, reply.header).map(|()| Progress::CaughtUp)?,
             Err(Error { code: Code::Denied | Code::Login, .. }) => Progress::CaughtUp,
             Err(error) => Progress::Behind(error.message),
@@ -245,19 +244,19 @@ async fn prove(
 
 /// Waits for a learner to apply up to the others' commit index, because a learner serves no
 /// linearizable calls.
-async fn wait_for_learner(visitor: &Visitor, learner: &mut Found<'_>, committed: u64) {
+async fn wait_for_learner(access: &Access, learner: &mut Found<'_>, committed: u64) {
     let id = learner.member.id;
     let (Some(server), Some(own)) = (learner.server, &mut learner.member.status) else { return };
     let mut applied = own.applied_index;
     let reached = async {
         while applied < committed {
             sleep(LEARNER_POLL).await;
-            applied = status(visitor, server, id).await.map_or(applied, |it| it.raft_applied_index);
+            applied = status(access, server, id).await.map_or(applied, |it| it.raft_applied_index);
         }
     };
-    own.progress = match timeout(visitor.patience, reached).await {
+    own.progress = match timeout(access.patience, reached).await {
         Ok(()) => Progress::CaughtUp,
-        Err(_) => Progress::Behind(format!("it has not caught up within {:?}", visitor.patience)),
+        Err(_) => Progress::Behind(format!("it has not caught up within {:?}", access.patience)),
     };
 }
 
@@ -295,28 +294,28 @@ fn own_metrics(text: &str, id: Id) -> Result<Metrics, NoMetrics> {
     Some(Metrics::read(text)).filter(|it| it.signs.member == Some(id)).ok_or(NoMetrics::OtherServer)
 }
 
-async fn read_page(visitor: &Visitor, page: &MetricsPage, id: Id) -> Result<Metrics, NoMetrics> {
-    let text = timeout(visitor.patience, page.read()).await;
+async fn read_page(access: &Access, page: &MetricsPage, id: Id) -> Result<Metrics, NoMetrics> {
+    let text = timeout(access.patience, page.read()).await;
     let text = text.unwrap_or_else(|_| Err("no answer in time".to_owned()));
     own_metrics(&text.map_err(NoMetrics::Failed)?, id)
 }
 
 /// Fetches the metrics of a member whose client URL serves no HTTP, through Quorate's gRPC call or
 /// the user's metrics URLs.
-async fn scrape_elsewhere(visitor: &Visitor, server: &Server, id: Id) -> Option<Metrics> {
+async fn scrape_elsewhere(access: &Access, server: &Server, id: Id) -> Option<Metrics> {
     let call = server.client.call(methods::METRICS, &quoratepb::MetricsRequest {});
-    if let Ok(reply) = in_time(visitor, call).await {
+    if let Ok(reply) = in_time(access, call).await {
         return own_metrics(&reply.text, id).ok();
     }
-    let pages = visitor.peers.as_ref().ok()?.connections.metrics_pages();
-    let reads = Vec::from_iter(pages.iter().map(|page| Box::pin(read_page(visitor, page, id))));
+    let pages = access.peers.as_ref().ok()?.connections.metrics_pages();
+    let reads = Vec::from_iter(pages.iter().map(|page| Box::pin(read_page(access, page, id))));
     if reads.is_empty() { None } else { Some(select_ok(reads).await.ok()?.0) }
 }
 
-async fn scrape(visitor: &Visitor, server: &Server, id: Id) -> Result<Metrics, NoMetrics> {
-    let mut metrics = match read_page(visitor, &server.metrics, id).await {
+async fn scrape(access: &Access, server: &Server, id: Id) -> Result<Metrics, NoMetrics> {
+    let mut metrics = match read_page(access, &server.metrics, id).await {
         Ok(metrics) => metrics,
-        Err(why) => scrape_elsewhere(visitor, server, id).await.ok_or(why)?,
+        Err(why) => scrape_elsewhere(access, server, id).await.ok_or(why)?,
     };
     // etcd has no metric for certificate expiry, so take the expiry from the TLS connection.
     if metrics.certificates.is_empty()

@@ -1,9 +1,9 @@
 use std::time::Duration;
 
 use super::{Answer, Claim, Goal, Verdict, Window};
-use crate::cluster::test_support::{agree, sound};
-use crate::cluster::{Cluster, GivenEndpoint, Metrics, Progress, Silence, State, Status, View};
-use crate::json::Id;
+use crate::Id;
+use crate::test_support::{agree, sound};
+use crate::{Cluster, GivenEndpoint, Metrics, Progress, Silence, State, Status, View};
 
 fn judged(size: u64, change: impl FnOnce(&mut Cluster)) -> Cluster {
     let mut cluster = sound(size, "");

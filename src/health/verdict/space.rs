@@ -2,9 +2,9 @@
 //! member.
 
 use super::Evidence;
-use crate::cluster::metrics::{Disk, Volume};
-use crate::cluster::problems::{MIB, Problem, critical, warning};
-use crate::cluster::{Alarm, Cluster, Member, Status};
+use crate::metrics::{Disk, Volume};
+use crate::problems::{MIB, Problem, critical, warning};
+use crate::{Alarm, Cluster, Member, Status};
 
 const QUOTA_SHARE: f64 = 0.85;
 /// Defragmentation alone is enough if it brings the usage below this share of the limit.

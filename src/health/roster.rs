@@ -1,4 +1,4 @@
-//! The members of the cluster, and how the visitor reaches each of them.
+//! The members of the cluster, and how the user reaches each of them.
 
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
@@ -7,11 +7,11 @@ use quorate_client::{ClientError, Endpoint, methods};
 use quorate_proto::etcdserverpb::{self as pb, ResponseHeader};
 use tokio::time::timeout;
 
-use super::{GivenEndpoint, Silence, View};
+use crate::Id;
+use crate::access::Access;
 use crate::connections::Server;
 use crate::error::{Code, Error};
-use crate::host::Visitor;
-use crate::json::Id;
+use crate::{GivenEndpoint, Silence, View};
 
 /// The maximum number of a member's client URLs that are tried.
 const URLS_MAX: usize = 4;
@@ -32,15 +32,15 @@ pub struct Listed {
     pub(super) fallback: Vec<Server>,
 }
 
-/// Runs a call with the visitor's timeout.
+/// Runs a call with the user's timeout.
 pub(super) async fn in_time<R>(
-    visitor: &Visitor,
+    access: &Access,
     call: impl Future<Output = Result<R, ClientError>>,
 ) -> Result<R, Error> {
-    match timeout(visitor.patience, call).await {
+    match timeout(access.patience, call).await {
         Ok(done) => Ok(done?),
         Err(_) => {
-            Err(Error::new(Code::Unavailable, format!("no answer within {:?}", visitor.patience))
+            Err(Error::new(Code::Unavailable, format!("no answer within {:?}", access.patience))
                 .hint("Check that the members run, and that they are not overloaded."))
         }
     }
@@ -64,16 +64,16 @@ impl Answer {
     }
 }
 
-async fn identify(visitor: &Visitor, server: &Server) -> Result<Answer, Error> {
+async fn identify(access: &Access, server: &Server) -> Result<Answer, Error> {
     // The request is not linearizable, so it works without a quorum.
     let request = pb::MemberListRequest::default();
-    match in_time(visitor, server.client.call(methods::MEMBER_LIST, &request)).await {
+    match in_time(access, server.client.call(methods::MEMBER_LIST, &request)).await {
         Ok(list) => {
             Ok(Answer { header: list.header.unwrap_or_default(), members: Ok(list.members) })
         }
         Err(error) if error.is_from_learner() => {
             let call = server.client.call(methods::STATUS, &pb::StatusRequest {});
-            let header = in_time(visitor, call).await?.header.unwrap_or_default();
+            let header = in_time(access, call).await?.header.unwrap_or_default();
             Ok(Answer { header, members: Err(error) })
         }
         Err(error) => Err(error),
@@ -84,9 +84,9 @@ fn endpoint_of(server: &Server) -> &Endpoint {
     server.client.endpoints().next().expect("a server has an endpoint")
 }
 
-/// The visitor's own servers, each with its response.
+/// The user's own servers, each with its response.
 struct Asked<'a> {
-    visitor: &'a Visitor,
+    access: &'a Access,
     answers: Vec<(&'a Server, Result<Answer, Error>)>,
 }
 
@@ -108,14 +108,14 @@ impl Asked<'_> {
             // A rejection is more informative than an unreachable member.
             let error =
                 errors.min_by_key(|it| (it.code == Code::Unavailable, !it.is_from_learner()));
-            error.expect("a visitor has a server").clone()
+            error.expect("an access has a server").clone()
         })
     }
 
     fn listed(&self, member: &pb::Member, token: Option<&HeaderValue>) -> Listed {
         let is_it = |answer: &Answer| answer.header.member_id == member.id;
         let own = self.answers.iter().find(|(_, answer)| answer.as_ref().is_ok_and(is_it));
-        let advertised = advertised(self.visitor, member, token);
+        let advertised = advertised(self.access, member, token);
         let (servers, fallback) = match (own, advertised) {
             (Some((own, _)), advertised) => {
                 (Ok(vec![(*own).clone()]), advertised.unwrap_or_default())
@@ -165,20 +165,20 @@ impl Asked<'_> {
 }
 
 impl Roster {
-    /// Reads the member list from the visitor's own servers. Later calls prefer these servers to
+    /// Reads the member list from the user's own servers. Later calls prefer these servers to
     /// the advertised URLs, which are unreachable through a tunnel.
-    pub async fn read(visitor: &Visitor) -> Result<Self, Error> {
-        let answers = join_all(visitor.servers.iter().map(|it| identify(visitor, it))).await;
-        let asked = Asked { visitor, answers: visitor.servers.iter().zip(answers).collect() };
+    pub async fn read(access: &Access) -> Result<Self, Error> {
+        let answers = join_all(access.servers.iter().map(|it| identify(access, it))).await;
+        let asked = Asked { access, answers: access.servers.iter().zip(answers).collect() };
         let (voter, reference, list) = asked.reference()?;
-        let mut learner_token = visitor.token.clone();
-        if let (None, Ok(peers)) = (&learner_token, &visitor.peers)
+        let mut learner_token = access.token.clone();
+        if let (None, Ok(peers)) = (&learner_token, &access.peers)
             && list.iter().any(|member| member.is_learner && !member.name.is_empty())
         {
             learner_token = peers.connections.token_for_learners(endpoint_of(voter)).await;
         }
         let listed = |member: &pb::Member| {
-            let token = if member.is_learner { &learner_token } else { &visitor.token };
+            let token = if member.is_learner { &learner_token } else { &access.token };
             asked.listed(member, token.as_ref())
         };
         let mut members = Vec::from_iter(list.iter().map(listed));
@@ -192,7 +192,7 @@ impl Roster {
 }
 
 fn advertised(
-    visitor: &Visitor,
+    access: &Access,
     member: &pb::Member,
     token: Option<&HeaderValue>,
 ) -> Result<Vec<Server>, Error> {
@@ -200,7 +200,7 @@ fn advertised(
     if member.name.is_empty() {
         return Err(Error::new(Code::Unavailable, "it was added, but has never started"));
     }
-    let peers = visitor.peers.as_ref().map_err(|why| unknown(why))?;
+    let peers = access.peers.as_ref().map_err(|why| unknown(why))?;
     // Unix sockets are skipped, because their path would refer to this machine.
     let is_fit = |url: &&String| {
         url.starts_with("https://") || url.starts_with("http://") && !peers.needs_tls
@@ -222,7 +222,7 @@ impl Listed {
     /// comes from this member.
     pub async fn ask<'a, R: Send, F>(
         &'a self,
-        visitor: &Visitor,
+        access: &Access,
         call: impl Fn(&'a Server) -> F,
         header: fn(&R) -> Option<ResponseHeader>,
     ) -> Result<(R, &'a Server), Error>
@@ -237,7 +237,7 @@ impl Listed {
                 }
                 _ => Err(Error::new(Code::Unsupported, "another server answers at its address")),
             };
-            Box::pin(in_time(visitor, call(server)).map(checked))
+            Box::pin(in_time(access, call(server)).map(checked))
         });
         let calls: Vec<_> = calls.collect();
         Ok(select_ok(calls).await?.0)

@@ -1,32 +1,43 @@
 //! A survey of a cluster: its members and their metrics, the health verdict, and its problems.
 //!
-//! `survey.rs` makes all calls. `health/` and `problems.rs` are pure functions of its results.
+//! `doctor`, the maintenance commands, the rehearsal and the console all use it.
+//! `survey.rs` makes all calls. `verdict/` and `problems.rs` are pure functions of its results.
 
+#![forbid(unsafe_code)]
+
+mod access;
+mod connections;
 pub mod doctor;
+mod error;
 mod exposition;
-pub mod health;
+mod id;
 pub mod leader;
 pub mod limits;
 mod metrics;
 mod problems;
 mod roster;
 mod survey;
+mod target;
 #[cfg(test)]
 mod test_support;
-mod top;
 mod trends;
+pub mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use quorate_client::Endpoint;
 use serde::Serialize;
 
-use self::health::Health;
+pub use self::access::{Access, Mode, Peers};
+pub use self::connections::{Connections, MetricsPage, Server};
+pub use self::error::{Code, Error};
+pub use self::id::Id;
 pub use self::metrics::Metrics;
 use self::problems::Problem;
+pub use self::roster::Roster;
 pub use self::survey::{overview, settled};
-pub use self::top::top;
-use crate::json::Id;
+pub use self::target::{NoSurvey, Target, user_of_jwt};
+use self::verdict::Health;
 
 #[derive(Serialize)]
 pub struct Cluster {
@@ -166,7 +177,7 @@ impl Cluster {
         for status in self.members.iter_mut().filter_map(|member| member.status.as_mut()) {
             status.lag = committed.saturating_sub(status.applied_index);
         }
-        let (health, mut found) = health::judge(self);
+        let (health, mut found) = verdict::judge(self);
         found.extend(problems::of(self));
         found.sort_by_key(|problem| problem.severity);
         problems::compact_once(&mut found);
@@ -279,5 +290,14 @@ impl Alarm {
         let field = |name| error.split_ascii_whitespace().find_map(|word| word.strip_prefix(name));
         let member = field("memberID:").map_or(Ok(0), str::parse).ok()?;
         Some(Alarm { member: Id(member), alarm: field("alarm:")?.to_owned() })
+    }
+}
+
+/// Parsers for tests/faults/fuzz.
+#[doc(hidden)]
+pub mod fuzzing {
+    /// Reads a page of metrics as the console does, and returns what the browser would get.
+    pub fn metrics(text: &str) -> String {
+        serde_json::json!(crate::Metrics::read(text)).to_string()
     }
 }

@@ -1,9 +1,9 @@
 //! Checks that each member is connected to every other member, and could reconnect.
 
 use super::{Evidence, names};
-use crate::cluster::metrics::Signs;
-use crate::cluster::problems::{critical, warning};
-use crate::cluster::{Cluster, Member};
+use crate::metrics::Signs;
+use crate::problems::{critical, warning};
+use crate::{Cluster, Member};
 
 fn signs(member: &Member) -> Option<&Signs> {
     Some(&member.metrics.as_ref()?.signs)

@@ -12,10 +12,10 @@ use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::quoratepb as pb;
 use serde::Serialize;
 
-use super::roster::Roster;
+use crate::Id;
+use crate::access::Access;
 use crate::error::{Code, Error};
-use crate::host::Visitor;
-use crate::json::Id;
+use crate::roster::Roster;
 
 /// One member's response.
 pub struct Answer<R> {
@@ -71,28 +71,28 @@ macro_rules! from_member {
 
 from_member!(pb::LimitsResponse, pb::ChangeLimitResponse, pb::TopResponse);
 
-/// Lists the members within the timeout of `visitor`, and then sends `request` to each with the
+/// Lists the members within the timeout of `access`, and then sends `request` to each with the
 /// timeout `patience`.
 pub(crate) async fn list_and_ask<Q: prost::Message, R: FromMember>(
-    mut visitor: Visitor,
+    mut access: Access,
     method: Method<Q, R>,
     request: &Q,
     patience: Duration,
 ) -> Result<Vec<Answer<R>>, Error> {
-    let roster = Roster::read(&visitor).await?;
-    visitor.patience = patience;
-    Ok(ask_all(&visitor, &roster, method, request).await)
+    let roster = Roster::read(&access).await?;
+    access.patience = patience;
+    Ok(ask_all(&access, &roster, method, request).await)
 }
 
 /// Sends `request` to all members concurrently.
 async fn ask_all<Q: prost::Message, R: FromMember>(
-    visitor: &Visitor,
+    access: &Access,
     roster: &Roster,
     method: Method<Q, R>,
     request: &Q,
 ) -> Vec<Answer<R>> {
     let calls = roster.members.iter().map(|listed| async move {
-        let reply = listed.ask(visitor, |server| server.client.call(method, request), R::header);
+        let reply = listed.ask(access, |server| server.client.call(method, request), R::header);
         let member = match listed.member.name.as_str() {
             "" => format!("member {}", Id(listed.member.id)),
             name => name.to_owned(),
@@ -231,10 +231,10 @@ pub(super) fn difference<N: AsRef<str>>(by_digest: &BTreeMap<u32, Vec<N>>) -> Op
         .then(|| format!("The members enforce different limits: {}", parts.join("; ")))
 }
 
-/// Serves the `limits` route.
-pub(crate) async fn overview(visitor: &Visitor) -> Result<Overview, Error> {
-    let roster = Roster::read(visitor).await?;
-    let answers = ask_all(visitor, &roster, methods::LIST_LIMITS, &pb::ListLimitsRequest {}).await;
+/// Collects the rules of all members.
+pub async fn overview(access: &Access) -> Result<Overview, Error> {
+    let roster = Roster::read(access).await?;
+    let answers = ask_all(access, &roster, methods::LIST_LIMITS, &pb::ListLimitsRequest {}).await;
     let misses = answers.iter().map(|answer| answer.reply.as_ref().err());
     let Some(misses) = misses.collect::<Option<Vec<_>>>() else {
         return Ok(Overview::of(&answers));

@@ -1,7 +1,7 @@
 //! Builds a healthy cluster, into which tests inject faults.
 
-use super::{Cluster, Member, Metrics, Progress, State, Status};
-use crate::json::Id;
+use crate::Id;
+use crate::{Cluster, Member, Metrics, Progress, State, Status};
 
 /// Seconds of Unix time.
 pub const NOW: u64 = 1_000_000;

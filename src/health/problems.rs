@@ -1,13 +1,13 @@
-//! Finds problems that need action although they refute no claim of `health/`. Thresholds and
+//! Finds problems that need action although they refute no claim of `verdict/`. Thresholds and
 //! advice follow docs/operations/alerts.md.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
-use super::metrics::{Certificate, InvalidCertificate, Signs};
-use super::{Cluster, Member, Metrics, limits, trends};
-use crate::json::Id;
+use crate::Id;
+use crate::metrics::{Certificate, InvalidCertificate, Signs};
+use crate::{Cluster, Member, Metrics, limits, trends};
 
 pub(super) const MIB: f64 = (1 << 20) as f64;
 const DAY: f64 = 86400.0;
@@ -281,7 +281,7 @@ fn of_certificates(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Prob
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::test_support::{NOW, sound};
+    use crate::test_support::{NOW, sound};
 
     /// Returns the problem titles of a three-member cluster whose first member has these `metrics`.
     fn titles(metrics: &str, change: impl FnOnce(&mut Cluster)) -> Vec<String> {

@@ -9,15 +9,15 @@ use quorate_inspect::{Directory, Keys, UsageRequest};
 use quorate_proto::etcdserverpb as pb;
 use serde::Serialize;
 
-use super::health::{Claim, Health, Verdict, no_quorum};
-pub use super::problems::{Problem, Severity};
-use super::problems::{critical, warning};
-use super::roster::{Listed, Roster};
-use super::trends::FSYNCS_MIN;
-use super::{Cluster, GivenEndpoint, Member, Silence, leader, settled};
+use crate::access::Access;
 use crate::connections::Server;
 use crate::error::{Code, Error};
-use crate::host::Visitor;
+pub use crate::problems::{Problem, Severity};
+use crate::problems::{critical, warning};
+use crate::roster::{Listed, Roster};
+use crate::trends::FSYNCS_MIN;
+use crate::verdict::{Claim, Health, Verdict, no_quorum};
+use crate::{Cluster, GivenEndpoint, Member, Silence, leader, settled};
 
 const PREFIXES_SHOWN: usize = 10;
 /// Free space in a database file is only mentioned above this size.
@@ -93,10 +93,10 @@ pub struct Unchecked {
     pub reason: String,
 }
 
-pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
-    let (roster, mut cluster) = match settled(&visitor, GRACE).await {
+pub(crate) async fn examine(mut access: Access, checks: Checks) -> Report {
+    let (roster, mut cluster) = match settled(&access, GRACE).await {
         Ok(found) => found,
-        Err(error) => return without_members(&visitor, error).await,
+        Err(error) => return without_members(&access, error).await,
     };
     let mut report = Report::default();
     report.add_endpoints(&cluster);
@@ -114,18 +114,18 @@ pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
     report.add_backup(&cluster);
     report.add_way_back(&cluster);
     report.add_risks(&cluster);
-    visitor.patience = checks.timeout;
+    access.patience = checks.timeout;
     let mut unequal_hashes = None;
     if checks.hash {
         let known = report.problems.len();
-        report.compare_hashes(&visitor, &roster, &cluster).await;
+        report.compare_hashes(&access, &roster, &cluster).await;
         unequal_hashes = report.problems.get(known).map(|problem| problem.title.clone());
     } else {
         report.skip("equal data on all members", "needs --hash, which pauses the writes of etcd");
     }
     if checks.prefixes {
-        visitor.serializable = cluster.leader.is_none();
-        cluster.live_bytes = report.add_prefixes(&visitor, &cluster).await;
+        access.serializable = cluster.leader.is_none();
+        cluster.live_bytes = report.add_prefixes(&access, &cluster).await;
         cluster.judge();
     } else {
         report.skip("the largest prefixes", "needs --prefixes, which reads all data");
@@ -141,9 +141,8 @@ pub(crate) async fn examine(mut visitor: Visitor, checks: Checks) -> Report {
 
 /// Builds a report from `/metrics` when the members cannot be listed. A login needs a quorum, but
 /// `/metrics` needs no login.
-async fn without_members(visitor: &Visitor, error: Error) -> Report {
-    let (voters, learners) =
-        tokio::join!(leader::commit_indexes(visitor), leader::learners(visitor));
+async fn without_members(access: &Access, error: Error) -> Report {
+    let (voters, learners) = tokio::join!(leader::commit_indexes(access), leader::learners(access));
     let problem = if voters.is_empty() && !learners.is_empty() {
         critical(
             format!("Only a learner answers: {}", learners.join(", ")),
@@ -152,7 +151,7 @@ async fn without_members(visitor: &Visitor, error: Error) -> Report {
              --data-dir NEW --bump-revision 1000000000 --mark-compacted`: see \
              docs/operations/second-site.md.",
         )
-    } else if leader::is_leaderless(visitor).await {
+    } else if leader::is_leaderless(access).await {
         no_quorum("Most of the voters", voters.into_iter())
     } else if matches!(error.code, Code::Login | Code::Denied) {
         critical("The cluster refuses these credentials", "Use --user or --cert of a root user.")
@@ -165,7 +164,7 @@ async fn without_members(visitor: &Visitor, error: Error) -> Report {
     let silent = |address| EndpointSummary { address, answer: answer.to_owned(), waits: false };
     let mut report = Report {
         health: Health::without_answers(&problem.title),
-        endpoints: visitor.servers.iter().filter_map(address).map(silent).collect(),
+        endpoints: access.servers.iter().filter_map(address).map(silent).collect(),
         problems: vec![problem],
         ..Report::default()
     };
@@ -325,7 +324,7 @@ impl Report {
 
     /// Compares the members' hashes. They are requested one at a time, so that the other members
     /// keep applying writes.
-    async fn compare_hashes(&mut self, visitor: &Visitor, roster: &Roster, cluster: &Cluster) {
+    async fn compare_hashes(&mut self, access: &Access, roster: &Roster, cluster: &Cluster) {
         let proof = cluster.health.proofs.iter().find(|proof| proof.claim == Claim::Revisions);
         if proof.is_some_and(|proof| proof.verdict == Verdict::Refuted) {
             let reason = "the members differ, and may still be equal at their lowest revision";
@@ -341,7 +340,7 @@ impl Report {
         let members = roster.members.iter().zip(&cluster.members);
         let is_inside = |member: &Member| cluster.inside().any(|(it, _)| it.id == member.id);
         for (listed, member) in members.filter(|(_, member)| is_inside(member)) {
-            match hash_of(visitor, listed, revision).await {
+            match hash_of(access, listed, revision).await {
                 Ok(reply) => {
                     let group = groups.entry(reply.compact_revision).or_default();
                     group.push((member.called(), reply.hash));
@@ -371,7 +370,7 @@ impl Report {
 
     /// Adds the largest prefixes to the report. Returns the bytes of all current keys and values,
     /// if this user may read them all.
-    async fn add_prefixes(&mut self, visitor: &Visitor, cluster: &Cluster) -> Option<u64> {
+    async fn add_prefixes(&mut self, access: &Access, cluster: &Cluster) -> Option<u64> {
         let request = UsageRequest {
             keys: Keys::Prefix(Default::default()),
             delimiter: "/".into(),
@@ -380,7 +379,7 @@ impl Report {
             limit: PREFIXES_SHOWN as u32,
             ..UsageRequest::default()
         };
-        let usage = match visitor.inspector().usage(&request).await {
+        let usage = match access.inspector().usage(&request).await {
             Ok(usage) => usage,
             Err(error) => {
                 self.skip("the largest prefixes", error.to_string());
@@ -413,12 +412,12 @@ impl Report {
 
 /// Calls `HashKV` once: at one of the member's URLs, and without a retry.
 async fn hash_of(
-    visitor: &Visitor,
+    access: &Access,
     listed: &Listed,
     revision: i64,
 ) -> Result<pb::HashKvResponse, Error> {
     let asked = listed.ask(
-        visitor,
+        access,
         |server| server.client.call(methods::STATUS, &pb::StatusRequest {}),
         |status| status.header,
     );

@@ -3,8 +3,8 @@
 use quorate_proto::PROBE_FAILED;
 
 use super::{Evidence, names};
-use crate::cluster::problems::{critical, warning};
-use crate::cluster::{Cluster, Member, Progress, Status};
+use crate::problems::{critical, warning};
+use crate::{Cluster, Member, Progress, Status};
 
 /// The WAL lag above which a member is reported: half the default heartbeat interval. A member that
 /// is usually part of the quorum has no lag at all.

@@ -1,12 +1,12 @@
 //! Extracts the metrics that the console uses from a member's `/metrics`. No other metrics are
-//! exposed to the visitor.
+//! exposed to the user.
 
 use std::collections::BTreeMap;
 
 use serde::Serialize;
 
-use super::exposition::Page;
-use crate::json::Id;
+use crate::Id;
+use crate::exposition::Page;
 
 const COUNTERS: [(&str, &str); 11] = [
     ("puts", "etcd_mvcc_put_total"),

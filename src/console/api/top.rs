@@ -2,13 +2,12 @@
 
 use futures_util::future::join_all;
 use quorate_client::methods;
+use quorate_health::{Access, Roster};
 use quorate_proto::quoratepb as pb;
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::roster::Roster;
 use crate::error::{Code, Error};
-use crate::host::Visitor;
 use crate::json::{Base64, Id, Limit};
 
 #[derive(Deserialize)]
@@ -18,11 +17,11 @@ pub struct TopRequest {
     limit: Limit<10, 100>,
 }
 
-pub async fn top(visitor: &Visitor, request: TopRequest) -> Result<Value, Error> {
+pub async fn top(access: &Access, request: TopRequest) -> Result<Value, Error> {
     let request = pb::TopRequest { limit: request.limit.0 as u32 };
-    let roster = Roster::read(visitor).await?;
+    let roster = Roster::read(access).await?;
     let calls = roster.members.iter().map(|listed| {
-        listed.ask(visitor, |server| server.client.call(methods::TOP, &request), |top| top.header)
+        listed.ask(access, |server| server.client.call(methods::TOP, &request), |top| top.header)
     });
     let (mut members, mut errors) = (Vec::new(), Vec::new());
     for (answer, listed) in join_all(calls).await.into_iter().zip(&roster.members) {

@@ -23,8 +23,7 @@ use serde::Serialize;
 pub(super) use self::members::no_quorum;
 pub use self::window::{Answer, Goal, Window};
 use super::problems::Problem;
-pub use super::{Cluster, Member, State};
-pub use crate::json::Id;
+use crate::{Cluster, Id, Member};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "snake_case")]

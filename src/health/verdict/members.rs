@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::Evidence;
-use crate::cluster::problems::{Problem, critical, warning};
-use crate::cluster::{Cluster, GivenEndpoint, Member, Silence, State, View};
+use crate::problems::{Problem, critical, warning};
+use crate::{Cluster, GivenEndpoint, Member, Silence, State, View};
 
 /// Counts the voters that may be able to acknowledge entries. A voter with a stalled disk may
 /// respond to calls, but acknowledges nothing, unless only its engine waits.

@@ -1,8 +1,8 @@
 //! Finds problems in counters. There is only one scrape, so each rule covers the entire time since
 //! the member started.
 
-use super::problems::{Problem, warning};
-use super::{Cluster, Member};
+use crate::problems::{Problem, warning};
+use crate::{Cluster, Member};
 
 const DAY: f64 = 86400.0;
 /// With fewer fsyncs, a few slow ones during the start would decide the p99.
