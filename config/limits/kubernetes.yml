@@ -5,17 +5,22 @@
 # that waits here holds a place in the API server. Use API Priority and Fairness for rates.
 
 # No resource, and no API group of custom resources, takes more than a quarter of the store.
+# A controller that updates objects in a loop takes another quarter, and then waits for the next
+# compaction, which the API server runs every five minutes.
 - name: resources
   prefix: /registry/
   each: directory
   max-bytes: 25%
+  max-history-bytes: 25%
 
 # The longest prefix decides. Pods are the bulk of a large cluster.
 - name: pods
   prefix: /registry/pods/
   max-bytes: 50%
+  max-history-bytes: 40%
 
 # Events can be lost without harm, and come in floods.
 - name: events
   prefix: /registry/events/
   max-bytes: 10%
+  max-history-bytes: 10%

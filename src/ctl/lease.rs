@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
+use crate::limit::leases::Holder;
 use crate::output::{self, Confirmation, Members, Object, Page, Reply, Unsupported, base64, list};
 use crate::session::{Session, breathe};
 use crate::values::signed;
@@ -30,8 +31,10 @@ pub enum LeaseCommand {
     #[command(override_usage = "keep-alive [flags] <lease id>")]
     KeepAlive(KeepAliveArgs),
     /// List the leases
+    ///
+    /// With --client or --address, asks every member for the leases that this client keeps alive.
     #[command(override_usage = "list [flags]")]
-    List,
+    List(Holder),
     /// Revoke leases, and delete their keys
     ///
     /// A lease that does not exist is reported, and the others are still revoked.
@@ -148,7 +151,8 @@ pub async fn run(command: LeaseCommand, globals: &Globals) -> Result<(), Failure
             let reply = reply.map_err(|failure| failure.exit(Exit::Connection))?;
             printer.show(&TimeToLiveReply { reply, keys: args.keys })
         }
-        LeaseCommand::List => {
+        LeaseCommand::List(holder) if holder.is_given() => holder.list_leases(globals).await,
+        LeaseCommand::List(_) => {
             let (session, printer) = globals.open_patient()?;
             let reply = session.call(methods::LEASE_LEASES, &pb::LeaseLeasesRequest {}).await;
             printer.show(&reply.map_err(|failure| failure.exit(Exit::Connection))?)

@@ -69,7 +69,7 @@ macro_rules! from_member {
     };
 }
 
-from_member!(pb::LimitsResponse, pb::ChangeLimitResponse, pb::TopResponse);
+from_member!(pb::LimitsResponse, pb::ChangeLimitResponse, pb::TopResponse, pb::ListClientsResponse);
 
 /// Lists the members within the timeout of `access`, and then sends `request` to each with the
 /// timeout `patience`.

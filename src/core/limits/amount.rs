@@ -46,7 +46,7 @@ fn finished(measure: Measure, value: f64, is_whole: bool) -> Result<f64, String>
 
 fn example(measure: Measure) -> &'static str {
     match measure {
-        Measure::Bytes => "512Mi, 1.5 GB or 25%",
+        Measure::Bytes | Measure::History => "512Mi, 1.5 GB or 25%",
         Measure::Keys | Measure::Watches => "1000 or 50k",
         Measure::Reads | Measure::Writes => "200, 0.5 or 600/min",
         Measure::ReadBytes | Measure::WriteBytes => "10Mi or 1.5 MB/s",
@@ -92,7 +92,9 @@ fn number(digits: &str, is_whole: bool) -> Result<f64, String> {
 
 fn percent(measure: Measure, number: f64, quota: Option<u64>) -> Result<f64, String> {
     match quota {
-        _ if measure != Measure::Bytes => Err("only max-bytes can be a percentage".to_owned()),
+        _ if !matches!(measure, Measure::Bytes | Measure::History) => {
+            Err("only max-bytes and max-history-bytes can be a percentage".to_owned())
+        }
         _ if number > 100.0 => Err("it is more than the whole quota".to_owned()),
         None => Err("--quota-backend-bytes is switched off; write a size instead".to_owned()),
         Some(quota) => Ok((quota as f64 * number / 100.0).floor()),

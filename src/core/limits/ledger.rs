@@ -7,6 +7,9 @@
 //! **Invariant**: a tally has the exact sums for the keys that sort before its cursor, and these
 //! sums include every change with a revision older than `next`. During a scan the sums are
 //! therefore lower bounds, so a refusal based on them is always correct.
+//!
+//! The tallies of history share one scan of all changes since the last compaction. It begins again
+//! after each compaction, so no memory is needed for each revision.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -57,6 +60,32 @@ pub fn stored_bytes(
     store.find(key, at).map(|found| bytes_at(store, values, found.modified)).transpose()
 }
 
+/// Visits one slice of the changes from `from` on, each with its key and its size, which is `None`
+/// for a delete. Returns the first change that remains.
+fn read_changes(
+    store: &Snapshot,
+    values: &ValueReader<'_>,
+    from: Revision,
+    mut each: impl FnMut(Revision, &[u8], Option<u64>),
+) -> Result<Option<Revision>, ReadError> {
+    let (mut cost, mut result) = (Cost::default(), Ok(None));
+    let mut visit = |revision, is_tombstone: bool, stored: &[u8]| {
+        if cost.exceeds(FOLLOW_SLICE) {
+            result = Ok(Some(revision));
+            return ControlFlow::Break(());
+        }
+        cost += Cost { keys: 1, bytes: stored.len() as u64 };
+        let Some((key, bytes)) = measured(stored) else {
+            result = Err(ReadError::Damaged(revision));
+            return ControlFlow::Break(());
+        };
+        each(revision, key, (!is_tombstone).then_some(bytes));
+        ControlFlow::Continue(())
+    };
+    store.changes_from(values.view()?, from, store.revision(), &mut visit)?;
+    result
+}
+
 /// The usage of one scope, summed per *name*. A key's name is its directory if the limit applies
 /// per directory, and otherwise the scope's prefix. Clones of a tally share memory.
 #[derive(Clone, Debug)]
@@ -96,8 +125,11 @@ impl Tally {
         !self.is_full() || self.sums.contains_key(name)
     }
 
+    /// Directories stay in the history after their keys are deleted, so one program could use up
+    /// all names. Further ones therefore count together there, instead of being refused.
     pub fn used(&self, name: &[u8]) -> u64 {
-        self.sums.get(name).copied().unwrap_or(0)
+        let rest = if self.scope.measure == Measure::History { self.uncounted } else { 0 };
+        self.sums.get(name).copied().unwrap_or(rest)
     }
 
     pub fn sums(&self) -> impl Iterator<Item = (&[u8], u64)> {
@@ -115,6 +147,10 @@ impl Tally {
             None if is_full => self.uncounted = (self.uncounted + new).saturating_sub(old),
             None => drop(self.sums.insert(name.into(), new)),
         }
+    }
+
+    fn is_history(&self) -> bool {
+        self.scope.measure == Measure::History
     }
 
     fn scanned_name<'k>(&self, key: &'k [u8]) -> Option<&'k [u8]> {
@@ -158,6 +194,10 @@ impl Tally {
 pub struct Ledger {
     /// The first change that is not counted yet.
     next: Revision,
+    /// The compaction after which the history is counted.
+    compacted: i64,
+    /// The first change that the scan of the history has not read. `None` before it begins.
+    history_cursor: Option<Revision>,
     tallies: Vec<Tally>,
 }
 
@@ -176,25 +216,43 @@ impl Ledger {
         self.tallies.is_empty()
     }
 
-    /// Whether [`Ledger::step`] has nothing to do while the store is at `revision`.
-    pub fn is_current(&self, revision: i64) -> bool {
-        self.revision() >= revision && self.tallies.iter().all(Tally::is_complete)
+    /// Whether the ledger counts history that `store` has compacted.
+    pub fn is_outdated(&self, store: &Snapshot) -> bool {
+        self.compacted < store.compact_revision() && self.tallies.iter().any(Tally::is_history)
+    }
+
+    /// Whether [`Ledger::step`] has nothing to do.
+    pub fn is_current(&self, store: &Snapshot) -> bool {
+        self.revision() >= store.revision()
+            && !self.is_outdated(store)
+            && self.tallies.iter().all(Tally::is_complete)
     }
 
     /// Replaces the counted scopes. Scopes that were already counted keep their sums.
     pub fn set_scopes(&mut self, scopes: impl Iterator<Item = Arc<Scope>>) {
-        let before = Ledger { tallies: std::mem::take(&mut self.tallies), next: self.next };
+        let before = Ledger { tallies: std::mem::take(&mut self.tallies), ..*self };
         for scope in scopes {
             if self.tally(&scope).is_none() {
                 self.tallies
                     .push(before.tally(&scope).cloned().unwrap_or_else(|| Tally::new(scope)));
             }
         }
+        if self.tallies.iter().any(|it| it.is_history() && before.tally(&it.scope).is_none()) {
+            self.forget_history();
+        }
+    }
+
+    fn forget_history(&mut self) {
+        self.history_cursor = None;
+        for tally in self.tallies.iter_mut().filter(|tally| tally.is_history()) {
+            *tally = Tally::new(tally.scope.clone());
+        }
     }
 
     /// Forgets all sums, and begins again with a store that is at `revision`.
     pub fn restart(&mut self, revision: i64) {
         self.next = Revision::main(revision + 1);
+        self.history_cursor = None;
         self.tallies.iter_mut().for_each(|tally| *tally = Tally::new(tally.scope.clone()));
     }
 
@@ -204,6 +262,10 @@ impl Ledger {
     /// # Errors
     /// If the store cannot be read. The ledger then needs a [`Ledger::restart`].
     pub fn step(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
+        if self.compacted != store.compact_revision() {
+            self.compacted = store.compact_revision();
+            self.forget_history();
+        }
         if self.revision() < store.revision() {
             self.follow(store, values)?;
         }
@@ -217,39 +279,48 @@ impl Ledger {
         }
         // Key-count limits are scanned first, because they need no values to be read.
         let unfinished = self.tallies.iter_mut().filter(|tally| !tally.is_complete());
-        let next = unfinished.min_by_key(|tally| tally.scope.measure != Measure::Keys);
-        next.map_or(Ok(()), |tally| tally.scan(store, values))
+        let order = |tally: &Tally| (tally.scope.measure != Measure::Keys, tally.is_history());
+        match unfinished.min_by_key(|tally| order(tally)) {
+            Some(tally) if tally.is_history() => self.scan_history(store, values),
+            Some(tally) => tally.scan(store, values),
+            None => Ok(()),
+        }
+    }
+
+    fn scan_history(
+        &mut self,
+        store: &Snapshot,
+        values: &ValueReader<'_>,
+    ) -> Result<(), ReadError> {
+        let from = self.history_cursor.unwrap_or(Revision::main(self.compacted + 1));
+        let mut tallies = Vec::from_iter(self.tallies.iter_mut().filter(|it| it.is_history()));
+        self.history_cursor = read_changes(store, values, from, |_, key, bytes| {
+            for tally in &mut tallies {
+                if let Some(name) = tally.scope.name_of(key) {
+                    tally.change(name, 0, bytes.unwrap_or(0));
+                }
+            }
+        })?;
+        if self.history_cursor.is_none() {
+            tallies.iter_mut().for_each(|tally| tally.cursor = None);
+        }
+        Ok(())
     }
 
     fn follow(&mut self, store: &Snapshot, values: &ValueReader<'_>) -> Result<(), ReadError> {
-        let (mut changes, mut cost, mut damaged) = (Vec::new(), Cost::default(), None);
-        let mut next = Revision::main(store.revision() + 1);
-        let mut visit = |revision, is_tombstone: bool, stored: &[u8]| {
-            if cost.exceeds(FOLLOW_SLICE) {
-                next = revision;
-                return ControlFlow::Break(());
-            }
-            cost += Cost { keys: 1, bytes: stored.len() as u64 };
-            let Some((key, bytes)) = measured(stored) else {
-                damaged = Some(revision);
-                return ControlFlow::Break(());
-            };
+        let mut changes = Vec::new();
+        let rest = read_changes(store, values, self.next, |revision, key, bytes| {
             if self.tallies.iter().any(|tally| tally.scanned_name(key).is_some()) {
-                changes.push((revision, key.to_vec(), (!is_tombstone).then_some(bytes)));
+                changes.push((revision, key.to_vec(), bytes));
             }
-            ControlFlow::Continue(())
-        };
-        store.changes_from(values.view()?, self.next, store.revision(), &mut visit)?;
-        if let Some(revision) = damaged {
-            return Err(ReadError::Damaged(revision));
-        }
+        })?;
         for (revision, key, bytes) in changes {
             // A transaction can change a key twice. Only its last change counts.
             if store.last_change(&key, revision.main).is_some_and(|(last, _)| last == revision) {
                 self.count(store, values, &key, revision.main, bytes)?;
             }
         }
-        self.next = next;
+        self.next = rest.unwrap_or(Revision::main(store.revision() + 1));
         Ok(())
     }
 
@@ -268,6 +339,7 @@ impl Ledger {
             let Some(name) = tally.scanned_name(key) else { continue };
             let old = match (&previous, tally.scope.measure) {
                 (Some(found), Measure::Bytes) => bytes_at(store, values, found.modified)?,
+                (_, Measure::History) => 0,
                 (found, _) => found.is_some().into(),
             };
             tally.change(name, old, tally.scope.amount(new));

@@ -23,10 +23,12 @@ pub enum Measure {
     ReadBytes,
     WriteBytes,
     Watches,
+    /// The bytes of the keys and values that were put since the last compaction.
+    History,
 }
 
 impl Measure {
-    pub const ALL: [Measure; 7] = [
+    pub const ALL: [Measure; 8] = [
         Measure::Bytes,
         Measure::Keys,
         Measure::Reads,
@@ -34,6 +36,7 @@ impl Measure {
         Measure::ReadBytes,
         Measure::WriteBytes,
         Measure::Watches,
+        Measure::History,
     ];
 
     /// The name of its setting.
@@ -46,11 +49,12 @@ impl Measure {
             Measure::ReadBytes => "read-bytes-per-second",
             Measure::WriteBytes => "write-bytes-per-second",
             Measure::Watches => "max-watches",
+            Measure::History => "max-history-bytes",
         }
     }
 
     pub fn is_storage(self) -> bool {
-        matches!(self, Measure::Bytes | Measure::Keys)
+        matches!(self, Measure::Bytes | Measure::Keys | Measure::History)
     }
 
     pub fn is_rate(self) -> bool {
@@ -58,7 +62,7 @@ impl Measure {
     }
 
     pub fn is_bytes(self) -> bool {
-        matches!(self, Measure::Bytes | Measure::ReadBytes | Measure::WriteBytes)
+        matches!(self, Measure::Bytes | Measure::History | Measure::ReadBytes | Measure::WriteBytes)
     }
 }
 
@@ -177,9 +181,9 @@ impl Rule {
         } else if self.blocks && !selects && prefix.is_none_or(str::is_empty) {
             "a block needs a user, an address or a prefix"
         } else if stores && self.is_per_client() {
-            "keys have no owner, so max-bytes and max-keys go by prefix, not by user or address"
+            "keys have no owner, so limits on storage go by prefix, not by user or address"
         } else if stores && prefix.is_none() {
-            "max-bytes and max-keys need a prefix; \"\" stands for all keys"
+            "limits on storage need a prefix; \"\" stands for all keys"
         } else if self.each == Some(Each::Directory)
             && !prefix.is_some_and(|prefix| prefix.is_empty() || prefix.ends_with('/'))
         {
@@ -218,7 +222,11 @@ impl Rule {
         let Rule { name, prefix, user, address, each, warns, blocks, limits, settings: _ } = self;
         let texts = [prefix.clone(), user.clone(), address.map(|network| network.to_string())];
         let texts = texts.map(|text| text.map_or_else(String::new, |it| format!("={it}")));
+        // Members of different releases compare digests, so a setting that the oldest release with
+        // limits lacks appears only if it is set.
+        let known = Measure::ALL.len() - usize::from(self.max(Measure::History).is_none());
         let limits = limits.map(|max| max.map_or_else(String::new, |max| max.to_string()));
+        let limits = &limits[..known];
         let each = each.map_or(0, |each| each as u8 + 1);
         format!("{name}\n{}\n{each} {warns} {blocks} {}\n", texts.join("\n"), limits.join(" "))
     }

@@ -1,7 +1,8 @@
-//! Decides whether a write fits under `max-bytes` or `max-keys`.
+//! Decides whether a write fits under `max-bytes`, `max-keys` or `max-history-bytes`.
 //!
 //! At the limit, new keys are refused. Overwrites are allowed up to 25 % above it, because
-//! Kubernetes updates many objects in order to delete them.
+//! Kubernetes updates many objects in order to delete them. Every put adds to the history, so that
+//! limit refuses all puts.
 
 use std::collections::BTreeMap;
 
@@ -73,13 +74,14 @@ impl Scope {
     /// Returns how much a key of this size counts towards the limit. `None` stands for a key that
     /// does not exist.
     pub(super) fn amount(&self, bytes: Option<u64>) -> u64 {
-        bytes.map_or(0, |bytes| if self.measure == Measure::Bytes { bytes } else { 1 })
+        bytes.map_or(0, |bytes| if self.measure.is_bytes() { bytes } else { 1 })
     }
 
     /// Returns how much `puts` add to each name. Their keys must be distinct.
     pub fn growth<'a>(&self, puts: &[Put<'a>]) -> SmallVec<[Growth<'a>; 1]> {
         let of_put = |put: &Put<'a>| {
-            let amount = self.amount(Some(put.bytes)).saturating_sub(self.amount(put.old_bytes));
+            let freed = put.old_bytes.filter(|_| self.measure != Measure::History);
+            let amount = self.amount(Some(put.bytes)).saturating_sub(self.amount(freed));
             let growth =
                 Growth { name: self.name_of(put.key)?, amount, creates: put.old_bytes.is_none() };
             (amount > 0).then_some(growth)
@@ -120,7 +122,7 @@ impl Reservations {
     /// Each member therefore uses only a fraction of the remaining quota at a time.
     pub fn is_busy(&self, tally: &Tally, max: f64, name: &[u8]) -> bool {
         let window = ((max - tally.used(name) as f64) / ROOM_PARTS).max(WINDOW_BYTES_MIN);
-        tally.scope().measure == Measure::Bytes
+        tally.scope().measure.is_bytes()
             && self.in_flight.get(name).is_some_and(|in_flight| *in_flight as f64 >= window)
     }
 
@@ -136,11 +138,13 @@ impl Reservations {
         growth: Growth<'_>,
         is_txn: bool,
     ) -> Result<(), Excess> {
-        if !tally.counts(growth.name) {
+        let is_history = tally.scope().measure == Measure::History;
+        if !is_history && !tally.counts(growth.name) {
             return if growth.creates { Err(Excess::TooManyNames) } else { Ok(()) };
         }
         let after = self.use_after(tally, growth);
         let ceiling = match growth {
+            _ if is_history => max,
             Growth { creates: true, .. } => max,
             Growth { name, amount: ..=MARK_BYTES, .. }
                 if is_txn && after > max * OVERWRITE_SHARE =>

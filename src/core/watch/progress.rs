@@ -20,7 +20,18 @@ impl Hub {
 
     /// Answers a progress request if all watchers of the stream are synced. Otherwise the request
     /// is dropped.
+    ///
+    /// A watcher can be paused for hours, and the others on its stream may be those of other clients
+    /// behind a proxy. So those that take notices then get one each.
     pub(super) fn requested_progress(&mut self, stream: StreamId) {
+        let slots = || self.streams[&stream].watchers.values().copied();
+        let is_paused = |slot| matches!(self.watcher(slot).state, State::Paused { .. });
+        if self.paused > 0 && slots().any(is_paused) {
+            for slot in Vec::from_iter(slots().filter(|slot| self.watcher(*slot).progress_notify)) {
+                self.notify(stream, slot);
+            }
+            return;
+        }
         let mut seen: Option<i64> = None;
         for &slot in self.streams[&stream].watchers.values() {
             let watcher = self.watchers[slot as usize].as_ref().expect("a stream's slot is in use");
@@ -61,9 +72,14 @@ impl Hub {
         if !watcher.progress_notify {
             return;
         }
-        let quiet = std::mem::replace(&mut watcher.quiet, true);
-        let watcher = self.watchers[slot as usize].as_ref().expect("just seen");
-        if quiet && self.may_notify(watcher) && self.has_capacity(stream) {
+        if std::mem::replace(&mut watcher.quiet, true) {
+            self.notify(stream, slot);
+        }
+    }
+
+    fn notify(&mut self, stream: StreamId, slot: Slot) {
+        let watcher = self.watcher(slot);
+        if self.may_notify(watcher) && self.has_capacity(stream) {
             let response = progress_response(watcher.id, self.seen(watcher));
             self.push(stream, response);
         }

@@ -5,22 +5,15 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::methods;
-use quorate_core::admission::top::Name;
 use quorate_core::limits::{DURATION_MAX, Measure, Rule};
 use quorate_flags::duration::GoDuration;
 use quorate_health::limits::{Answer, Miss};
 use quorate_proto::quoratepb as pb;
 
-use super::{ANY_QUOTA, Members, message, report};
-use crate::failure::{Exit, Failure};
+use super::{ANY_QUOTA, Members, QUICK, message, reach, report};
+use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::tell;
 use crate::program::wants_json;
-
-/// The timeout of the first attempt. It is short so that a hung member does not delay the others.
-const QUICK: Duration = Duration::from_millis(300);
-/// Blocking more than this share of the total load requires `--force`.
-const SHARE_MAX: f64 = 0.5;
 
 #[derive(Args, Debug)]
 pub struct AddArgs {
@@ -45,11 +38,12 @@ pub struct AddArgs {
     /// Apply the limit separately to each directory, user or address
     #[arg(long, value_name = "string")]
     each: Option<String>,
-    /// Reject reads and writes, and pause watches; with --prefix, deletes are still allowed
+    /// Reject reads and writes, and pause the client's watches; with --prefix, deletes are still
+    /// allowed
     #[arg(long)]
     block: bool,
-    /// Allow a rule that blocks more than half of the recent load, or that limits all requests
-    /// together
+    /// Allow a rule that limits all requests together, or that blocks Kubernetes or several clients
+    /// with more than half of the recent load
     #[arg(long)]
     force: bool,
     /// Rule mode: enforce, or warn to count violations without rejecting requests
@@ -61,6 +55,9 @@ pub struct AddArgs {
     /// Maximum number of current keys; 0 rejects all new keys
     #[arg(long, value_name = "string")]
     max_keys: Option<String>,
+    /// Maximum bytes put since the last compaction, such as 512Mi, or 25% (of the quota)
+    #[arg(long, value_name = "string")]
+    max_history_bytes: Option<String>,
     /// Maximum reads per second on each member
     #[arg(long, value_name = "string")]
     reads_per_second: Option<String>,
@@ -81,7 +78,7 @@ pub struct AddArgs {
 /// Returns the value of a flag that selects requests. Unlike other flags, it keeps an empty value
 /// and cannot be repeated, so that an unset variable or a repeated flag cannot silently change what
 /// the rule matches.
-fn selector(flag: &str, values: &[OsString]) -> Result<Option<String>, Failure> {
+pub(super) fn selector(flag: &str, values: &[OsString]) -> Result<Option<String>, Failure> {
     match values {
         [] => Ok(None),
         [value] => value
@@ -116,6 +113,7 @@ impl AddArgs {
             ("block", &block),
             (Measure::Bytes.key(), &self.max_bytes),
             (Measure::Keys.key(), &self.max_keys),
+            (Measure::History.key(), &self.max_history_bytes),
             (Measure::Reads.key(), &self.reads_per_second),
             (Measure::Writes.key(), &self.writes_per_second),
             (Measure::ReadBytes.key(), &self.read_bytes_per_second),
@@ -186,68 +184,10 @@ fn derived_name(settings: &[(&str, &str)]) -> String {
     format!("{name}-{a:02x}{b:02x}{c:02x}")
 }
 
-/// Estimates from `top` the share of the members' recent load that blocking by `rule` would have
-/// refused.
-fn share(rule: &Rule, tops: &[&pb::TopResponse]) -> f64 {
-    let cost = |rows: fn(&pb::TopResponse) -> &[pb::Usage], is_hit: &dyn Fn(&[u8]) -> bool| {
-        tops.iter()
-            .flat_map(|top| rows(top))
-            .filter(|row| is_hit(&row.name))
-            .map(|row| row.cost)
-            .sum::<u64>()
-    };
-    let of_user = rule
-        .user
-        .as_ref()
-        .map(|user| cost(|top| &top.users, &|name| name == Name::new(user.as_bytes()).as_bytes()));
-    let of_address = rule.address.map(|network| {
-        let address = |name: &[u8]| str::from_utf8(name).ok()?.parse::<std::net::IpAddr>().ok();
-        cost(|top| &top.addresses, &|name| address(name).is_some_and(|it| network.contains(&it)))
-    });
-    // `top` groups keys by their first two directories, so a longer prefix is charged the cost of
-    // the row that contains it.
-    let of_prefix = rule.prefix.as_ref().map(|prefix| {
-        let holds = |name: &[u8]| name == Name::prefix_of(prefix.as_bytes()).as_bytes();
-        cost(|top| &top.prefixes, &|name| name.starts_with(prefix.as_bytes()) || holds(name))
-    });
-    let total: u64 = tops.iter().filter_map(|top| top.total.as_ref()).map(|it| it.cost).sum();
-    let least = [of_user, of_address, of_prefix].into_iter().flatten().min().unwrap_or(0);
-    least as f64 / total.max(1) as f64
-}
-
-/// Refuses, unless `force` is set, a block that would hit most of the load. That is easy to do by
-/// accident: clients behind a proxy share an address, and all of Kubernetes is one user.
-async fn check_share(members: &Members, rule: &Rule, force: bool) -> Result<(), Failure> {
-    let has_answer = |answers: &Vec<Answer<_>>| answers.iter().any(|it| it.reply.is_ok());
-    let request = pb::TopRequest { limit: 0 };
-    let answers = match members.ask(methods::TOP, &request, QUICK).await.ok().filter(has_answer) {
-        Some(answers) => answers,
-        None => members.ask(methods::TOP, &request, members.patience).await?,
-    };
-    let tops = Vec::from_iter(answers.iter().filter_map(|answer| answer.reply.as_ref().ok()));
-    if tops.is_empty() {
-        return Ok(());
-    }
-    let share = share(rule, &tops);
-    let text = format!(
-        "the target of the block has caused up to {:.0}% of the recent work",
-        100.0 * share
-    );
-    if share > SHARE_MAX && !force {
-        return Err(Failure::new(Exit::Error, text).hint(
-            "Nothing is blocked. If it is no proxy and no API server that others depend on, add --force.",
-        ));
-    }
-    tell(text);
-    Ok(())
-}
-
 pub async fn run(args: AddArgs, globals: &Globals) -> Result<(), Failure> {
     let (rule, duration, is_json) = (args.rule()?, args.duration()?, wants_json(globals)?);
     let members = Members::new(globals, globals.command_timeout)?;
-    if rule.blocks && !rule.warns {
-        check_share(&members, &rule, args.force).await?;
-    }
+    reach::show(&members, &rule, args.force).await?;
     let request = pb::AddLimitRequest {
         rule: Some(message(&rule)),
         duration_ms: duration.as_millis() as u64,

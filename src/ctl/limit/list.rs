@@ -137,6 +137,15 @@ fn use_rows(rule: &RuleRow, limit: &LimitRow) -> Vec<[String; 3]> {
     rows
 }
 
+/// Whether `rule` bounds the current values of a prefix whose history no rule bounds.
+fn lacks_history_limit(rule: &RuleRow, all: &[RuleRow]) -> bool {
+    let prefix_with = |rule: &RuleRow, measure: Measure| {
+        rule.settings.get("prefix").filter(|_| rule.settings.contains_key(measure.key())).cloned()
+    };
+    let mut bounded = all.iter().filter_map(|other| prefix_with(other, Measure::History));
+    prefix_with(rule, Measure::Bytes).is_some_and(|own| !bounded.any(|it| own.starts_with(&it)))
+}
+
 fn text(rules: &[RuleRow], members: usize, is_trial: bool) -> String {
     if rules.is_empty() {
         return if is_trial { "The file has no rules.\n" } else { "No limit is in force.\n" }
@@ -175,6 +184,13 @@ fn text(rules: &[RuleRow], members: usize, is_trial: bool) -> String {
             false => "The file would refuse nothing now.".to_owned(),
         });
     }
+    let open = Vec::from_iter(rules.iter().filter(|it| lacks_history_limit(it, rules)));
+    if !open.is_empty() {
+        let names = Vec::from_iter(open.iter().map(|rule| &*rule.name)).join(", ");
+        below.push(format!(
+            "Old revisions can still fill the store under {names}: max-history-bytes bounds them."
+        ));
+    }
     let table =
         drawn(&["rule", "source", "applies to", "limit", "fullest", "use", "requests"], &rows);
     below.iter().fold(table, |text, line| text + line + "\n")
@@ -187,6 +203,7 @@ fn verdicts(rule: &RuleRow) -> Vec<String> {
     for limit in &rule.limits {
         let what = match measure(limit) {
             Some(Measure::Bytes | Measure::Keys) => "new keys",
+            Some(Measure::History) => "puts",
             Some(Measure::Watches) => "new watches",
             _ => continue,
         };

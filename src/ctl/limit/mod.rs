@@ -2,7 +2,9 @@
 //! command.
 
 mod add;
+pub mod leases;
 mod list;
+mod reach;
 
 use std::time::Duration;
 
@@ -23,13 +25,15 @@ use crate::survey::{self, MetricsUrls};
 /// A placeholder quota, used only to validate percentages. Each member resolves them against its
 /// own quota.
 const ANY_QUOTA: Option<u64> = Some(1 << 40);
+/// The timeout of a first attempt. It is short so that a hung member does not delay the others.
+const QUICK: Duration = Duration::from_millis(300);
 
 #[derive(Subcommand, Debug)]
 pub enum LimitCommand {
     /// Add a temporary rule on every member
     ///
     /// The rule is in force at once, outlasts restarts, and ends after --for. It needs no quorum and no free space. The exit
-    /// code is 1 if a member has not taken it.
+    /// code is 1 if a member has not taken it. It first prints the clients that the rule applies to.
     ///
     ///   limit add --address 10.0.3.7 --block --for 1h
     ///   limit add --client app --writes-per-second 50 --for 2d
@@ -84,6 +88,19 @@ impl Members {
                 "Limits need the role root. Without a quorum, only --cert and --key log in.";
             failure.hint(format!("{hint} {login}").trim_start())
         })
+    }
+
+    /// Returns the responses of the members that are quick, or else of those that answer at all.
+    async fn ask_quickly<Q: prost::Message, R: FromMember>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+    ) -> Result<Vec<R>, Failure> {
+        let replies = |all: Vec<Answer<R>>| Vec::from_iter(all.into_iter().flat_map(|it| it.reply));
+        match self.ask(method, request, QUICK).await.map(replies) {
+            Ok(quick) if !quick.is_empty() => Ok(quick),
+            _ => self.ask(method, request, self.patience).await.map(replies),
+        }
     }
 }
 

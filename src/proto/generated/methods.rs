@@ -15,6 +15,7 @@ services! {
     Times = "quoratepb.Times",
     Monitor = "quoratepb.Monitor",
     Limits = "quoratepb.Limits",
+    Clients = "quoratepb.Clients",
 }
 
 methods! {
@@ -81,6 +82,7 @@ methods! {
     TryLimits "/quoratepb.Limits/TryLimits" [] Info { service: Service::Limits, name: "TryLimits", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: true };
     AddLimit "/quoratepb.Limits/AddLimit" [] Info { service: Service::Limits, name: "AddLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
     RemoveLimit "/quoratepb.Limits/RemoveLimit" [] Info { service: Service::Limits, name: "RemoveLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
+    ListClients "/quoratepb.Clients/ListClients" [] Info { service: Service::Clients, name: "ListClients", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
 }
 
 #[doc(hidden)]
@@ -151,6 +153,7 @@ macro_rules! with_methods {
             TryLimits Unary limits $crate::quoratepb::limits_server::Limits::try_limits, TRY_LIMITS($crate::quoratepb::TryLimitsRequest, $crate::quoratepb::LimitsResponse);
             AddLimit Unary limits $crate::quoratepb::limits_server::Limits::add_limit, ADD_LIMIT($crate::quoratepb::AddLimitRequest, $crate::quoratepb::ChangeLimitResponse);
             RemoveLimit Unary limits $crate::quoratepb::limits_server::Limits::remove_limit, REMOVE_LIMIT($crate::quoratepb::RemoveLimitRequest, $crate::quoratepb::ChangeLimitResponse);
+            ListClients Unary clients $crate::quoratepb::clients_server::Clients::list_clients, LIST_CLIENTS($crate::quoratepb::ListClientsRequest, $crate::quoratepb::ListClientsResponse);
         }
     };
 }

@@ -79,6 +79,7 @@ fn is_namespaced(service: Service) -> bool {
         Service::Kv | Service::Watch | Service::Inspect => true,
         Service::Admin
         | Service::Auth
+        | Service::Clients
         | Service::Cluster
         | Service::Election
         | Service::Health

@@ -1,13 +1,18 @@
 //! Handles logins, and hashes new passwords before they enter the raft log.
 
+use std::hash::BuildHasher;
+use std::net::IpAddr;
 use std::time::Instant;
 
+use quorate_core::admission::Flow;
 use quorate_core::apply::Reply;
 use quorate_core::auth::AuthError;
 use quorate_core::auth::access::AccessRequest;
 use quorate_core::auth::password::Stamp;
 use quorate_core::command::Command;
+use quorate_core::limits::Client;
 use quorate_proto::etcdserverpb as pb;
+use rustc_hash::FxBuildHasher;
 use tonic::Status;
 
 use super::{Access, Principal};
@@ -32,16 +37,30 @@ impl Access {
         self.passwords.hash(clear).await
     }
 
+    /// Returns the flow in which a password waits for bcrypt. Addresses take turns, and so do the
+    /// names at one address. All blocked clients together count as one address. They are not refused,
+    /// because they need a token to keep their leases and watches, and to release their locks.
+    pub(super) fn login_flow(&self, user: &str, address: Option<IpAddr>) -> Flow {
+        let is_blocked =
+            self.member.limiter().policy().blocks_client(Client { user, address }, None);
+        Flow {
+            user: if is_blocked { u64::MAX } else { FxBuildHasher.hash_one(address) },
+            connection: FxBuildHasher.hash_one((address, user)),
+        }
+    }
+
     /// Logs a user in. The login goes through the raft log, so every member learns the token.
     pub async fn log_in(
         &self,
         login: pb::AuthenticateRequest,
+        address: Option<IpAddr>,
     ) -> Result<pb::AuthenticateResponse, Status> {
         let pb::AuthenticateRequest { name, password } = login;
         let member = &self.member;
         member.read_index().await?;
+        let flow = self.login_flow(&name, address);
         loop {
-            let (checked, stamp) = self.check_password(&name, &password).await?;
+            let (checked, stamp) = self.check_password(flow, &name, &password).await?;
             let (simple_token, signed) = match self.tokens.issue(&name, checked, stamp) {
                 Ok(Issue::Prefix(prefix)) => (prefix, None),
                 Ok(Issue::Signed(token)) => (String::new(), Some(token)),
@@ -73,7 +92,12 @@ impl Access {
 
     /// Verifies that `clear` is the password of user `name`. Returns the auth revision at which it
     /// was verified, and the password's stamp.
-    async fn check_password(&self, name: &str, clear: &str) -> Result<(u64, Stamp), Status> {
+    async fn check_password(
+        &self,
+        flow: Flow,
+        name: &str,
+        clear: &str,
+    ) -> Result<(u64, Stamp), Status> {
         let (hash, revision) = {
             let now = self.member.published();
             let hash = match now.auth.password_of(name) {
@@ -86,7 +110,7 @@ impl Access {
         };
         let is_user = hash.is_some();
         let stamp = Stamp::of(hash.as_deref().unwrap_or_default().as_bytes());
-        if self.passwords.compare(clear.to_string(), hash).await? {
+        if self.passwords.compare(flow, clear.to_string(), hash).await? {
             return Ok((revision, stamp));
         }
         let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);

@@ -104,6 +104,7 @@ permissions! {
     quoratepb::TryLimitsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::AddLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::RemoveLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::ListClientsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ScopeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;

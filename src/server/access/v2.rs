@@ -1,5 +1,7 @@
 //! Access control for the v2 API, which keeps its own users and roles in the v2 tree.
 
+use std::net::IpAddr;
+
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::header::AUTHORIZATION;
@@ -29,6 +31,7 @@ impl Access {
     pub async fn permit_v2(
         &self,
         request: &Parts,
+        address: Option<IpAddr>,
         needs: v2::RequiredPermission<'_>,
     ) -> Result<(bool, Option<String>), Status> {
         let now = self.member.now();
@@ -37,7 +40,7 @@ impl Access {
         if !accounts.are_enabled() {
             return Ok((true, None));
         }
-        Ok(match self.sender(accounts, request).await? {
+        Ok(match self.sender(accounts, request, address).await? {
             Sender::Guest => (accounts.permit(None, needs), None),
             Sender::User(user) => (accounts.permit(Some(&user), needs), Some(user.name)),
             Sender::Unknown(_) => (false, None),
@@ -45,13 +48,17 @@ impl Access {
     }
 
     /// Whether a request may change users, roles and members.
-    pub async fn permit_v2_administration(&self, request: &Parts) -> Result<bool, Status> {
+    pub async fn permit_v2_administration(
+        &self,
+        request: &Parts,
+        address: Option<IpAddr>,
+    ) -> Result<bool, Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
         if !accounts.are_enabled() {
             return Ok(true);
         }
-        Ok(match self.sender(accounts, request).await? {
+        Ok(match self.sender(accounts, request, address).await? {
             Sender::User(user) => accounts.permit_administration(Some(&user)),
             Sender::Guest | Sender::Unknown(_) => false,
         })
@@ -65,8 +72,13 @@ impl Access {
         self.passwords.hash_stored(clear).await
     }
 
-    async fn sender(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
-        let sender = self.identify(accounts, request).await?;
+    async fn sender(
+        &self,
+        accounts: Accounts<'_>,
+        request: &Parts,
+        address: Option<IpAddr>,
+    ) -> Result<Sender, Status> {
+        let sender = self.identify(accounts, request, address).await?;
         Notes::of(&request.extensions).add(|record| match &sender {
             Sender::User(user) => record.user = Some(user.name.clone()),
             Sender::Unknown(Some(claimed)) => record.subject.text("target_user", claimed),
@@ -75,7 +87,12 @@ impl Access {
         Ok(sender)
     }
 
-    async fn identify(&self, accounts: Accounts<'_>, request: &Parts) -> Result<Sender, Status> {
+    async fn identify(
+        &self,
+        accounts: Accounts<'_>,
+        request: &Parts,
+        address: Option<IpAddr>,
+    ) -> Result<Sender, Status> {
         // etcd treats an empty header as absent.
         let shown = request.headers.get(AUTHORIZATION).filter(|shown| !shown.is_empty());
         let Some(shown) = shown else {
@@ -89,7 +106,8 @@ impl Access {
         };
         let user = accounts.user(&name).ok();
         let hash = user.as_ref().map(|user| user.password.clone());
-        let is_right = self.passwords.compare_again(password, hash).await?;
+        let flow = self.login_flow(&name, address);
+        let is_right = self.passwords.compare_again(flow, password, hash).await?;
         Ok(match user {
             Some(user) if is_right => Sender::User(user),
             user => Sender::Unknown(user.map(|user| user.name)),

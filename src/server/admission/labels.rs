@@ -2,6 +2,7 @@
 //! audit log.
 
 use std::any::Any;
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use http::Extensions;
@@ -50,6 +51,11 @@ pub fn limited_client<'a>(
     let certificate = || account?.client.get()?.certificate.as_deref();
     let address = account.and_then(|account| account.remote()).map(|at| at.ip().to_canonical());
     limits::Client { user: user.or_else(certificate).unwrap_or_default(), address }
+}
+
+/// Returns the address that a request came from, as limits see it.
+pub fn address_of(extensions: &Extensions) -> Option<IpAddr> {
+    limited_client(extensions.get(), None).address
 }
 
 /// The labels of a request for `key`, before its caller is authenticated.

@@ -5,5 +5,6 @@
 
 pub mod identity;
 pub(crate) mod password_cache;
+mod password_queue;
 pub(crate) mod passwords;
 pub mod token;

@@ -1,39 +1,30 @@
 //! Hashes and compares passwords on threads of low priority.
 //!
 //! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so
-//! that any number of them does not slow down other requests.
+//! that any number of them does not slow down other requests. The clients take turns in it.
 
-use std::collections::VecDeque;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 
 use bcrypt::{BcryptResult, HashParts};
 use parking_lot::{Condvar, Mutex, MutexGuard};
+use quorate_core::admission::Flow;
 use quorate_core::auth::password;
 use tokio::sync::oneshot;
 use tonic::Status;
 
 use super::password_cache::PasswordCache;
+use super::password_queue::PasswordQueue;
 use crate::status;
 
 /// The maximum number of queued jobs per thread. At the default cost a thread runs about twenty a
 /// second, so the last job finishes before its caller times out.
 const WAITING_MAX: usize = 128;
 
-struct Job {
-    /// The caller holds the strong reference for as long as it waits for the result.
-    wanted: Weak<()>,
-    run: Box<dyn FnOnce() + Send>,
-}
-
-impl Job {
-    fn is_wanted(&self) -> bool {
-        self.wanted.strong_count() > 0
-    }
-}
+type Job = Box<dyn FnOnce() + Send>;
 
 #[derive(Default)]
 struct Queue {
-    waiting: VecDeque<Job>,
+    waiting: PasswordQueue<Job>,
     /// No more jobs will come.
     closed: bool,
     started: bool,
@@ -88,7 +79,8 @@ impl Passwords {
             return Err(status::password_too_long());
         }
         let cost = self.cost;
-        let hashed = self.run(move || bcrypt::hash_with_result(clear, cost)).await?;
+        let hashed =
+            self.run(Flow::default(), move || bcrypt::hash_with_result(clear, cost)).await?;
         hashed.map_err(|error| Status::unknown(error.to_string()))
     }
 
@@ -97,15 +89,25 @@ impl Passwords {
     ///
     /// # Errors
     /// Fails if too many jobs are queued.
-    pub async fn compare(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
+    pub async fn compare(
+        &self,
+        flow: Flow,
+        clear: String,
+        hash: Option<String>,
+    ) -> Result<bool, Status> {
         let decoy = self.decoy.clone();
-        self.run(move || is_right(&clear, hash.as_deref(), &decoy)).await
+        self.run(flow, move || is_right(&clear, hash.as_deref(), &decoy)).await
     }
 
     /// Like [`Passwords::compare`], for clients that send a password with each request. A password
     /// that has already matched `hash` skips bcrypt. A wrong password never does.
-    pub async fn compare_again(&self, clear: String, hash: Option<String>) -> Result<bool, Status> {
-        let Some(hash) = hash else { return self.compare(clear, None).await };
+    pub async fn compare_again(
+        &self,
+        flow: Flow,
+        clear: String,
+        hash: Option<String>,
+    ) -> Result<bool, Status> {
+        let Some(hash) = hash else { return self.compare(flow, clear, None).await };
         let mac = self.password_cache.mac(&clear, &hash);
         if self.password_cache.has(&mac) {
             return Ok(true);
@@ -120,34 +122,28 @@ impl Passwords {
             }
             is_right
         };
-        self.run(compare).await
+        self.run(flow, compare).await
     }
 
     async fn run<T: Send + 'static>(
         &self,
+        flow: Flow,
         job: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, Status> {
         let (reply, done) = oneshot::channel();
         let waits = Arc::new(());
-        let run = Box::new(move || drop(reply.send(job())));
-        let job = Job { wanted: Arc::downgrade(&waits), run };
+        let job: Job = Box::new(move || drop(reply.send(job())));
         {
             let mut queue = self.inner.queue.lock();
-            let max = WAITING_MAX * self.threads;
-            if queue.waiting.len() >= max {
-                queue.waiting.retain(Job::is_wanted);
-            }
-            if queue.waiting.len() >= max {
-                return Err(status::too_many_requests());
-            }
             if !queue.started {
                 self.start()?;
                 queue.started = true;
             }
-            queue.waiting.push_back(job);
+            queue.waiting.push(flow, Arc::downgrade(&waits), job, WAITING_MAX * self.threads);
         }
         self.inner.more.notify_one();
-        done.await.map_err(|_| status::stopped())
+        // A full queue drops a job.
+        done.await.map_err(|_| status::too_many_requests())
     }
 
     fn start(&self) -> Result<(), Status> {
@@ -172,11 +168,8 @@ fn work(inner: &Inner) {
     quorate_priority::lower_priority(NICE);
     let mut queue = inner.queue.lock();
     loop {
-        if let Some(job) = queue.waiting.pop_front() {
-            // The job of a caller that has given up is skipped.
-            if job.is_wanted() {
-                MutexGuard::unlocked(&mut queue, job.run);
-            }
+        if let Some(job) = queue.waiting.pop() {
+            MutexGuard::unlocked(&mut queue, job);
         } else if queue.closed {
             return;
         } else {
@@ -225,7 +218,7 @@ mod tests {
     async fn only_the_right_password_is_right() {
         let passwords = Passwords::with_threads(1, 4);
         let compare = async |clear: &str, hash: Option<&str>| {
-            passwords.compare(clear.into(), hash.map(Into::into)).await.unwrap()
+            passwords.compare(Flow::default(), clear.into(), hash.map(Into::into)).await.unwrap()
         };
         let hash = stored(CLEAR, 4);
         assert!(compare(CLEAR, Some(&hash)).await);
@@ -246,12 +239,12 @@ mod tests {
         let passwords = Arc::new(Passwords::with_threads(1, 4));
         let hash = stored(CLEAR, 4);
         let compare = async |clear: &str, hash: &str| {
-            passwords.compare_again(clear.into(), Some(hash.into())).await.unwrap()
+            passwords.compare_again(Flow::default(), clear.into(), Some(hash.into())).await.unwrap()
         };
         assert!(!compare("other", &hash).await);
         assert!(compare(CLEAR, &hash).await);
         assert!(!compare("other", &hash).await);
-        assert!(!passwords.compare_again(CLEAR.into(), None).await.unwrap());
+        assert!(!passwords.compare_again(Flow::default(), CLEAR.into(), None).await.unwrap());
 
         // The only thread is busy until `release` is dropped.
         let (release, held) = mpsc::channel::<()>();
@@ -262,7 +255,7 @@ mod tests {
                 entered.send(()).unwrap();
                 held.recv().is_err()
             };
-            async move { passwords.run(job).await }
+            async move { passwords.run(Flow::default(), job).await }
         });
         working.await.unwrap();
         assert!(compare(CLEAR, &hash).await);
@@ -300,27 +293,27 @@ mod tests {
                     entered.send(()).unwrap();
                     held.recv().unwrap();
                 };
-                passwords.run(job).await
+                passwords.run(Flow::default(), job).await
             }
         });
         working.await.unwrap();
         let waiting: Vec<_> = (0..WAITING_MAX)
             .map(|n| {
                 let passwords = passwords.clone();
-                tokio::spawn(async move { passwords.run(move || n).await })
+                tokio::spawn(async move { passwords.run(Flow::default(), move || n).await })
             })
             .collect();
         while passwords.inner.queue.lock().waiting.len() < WAITING_MAX {
             tokio::task::yield_now().await;
         }
-        let refused = passwords.run(|| ()).await.unwrap_err();
+        let refused = passwords.run(Flow::default(), || ()).await.unwrap_err();
         assert_eq!(refused.message(), status::too_many_requests().message());
         for waits in &waiting[1..] {
             waits.abort();
         }
         let last = tokio::spawn({
             let passwords = passwords.clone();
-            async move { passwords.run(|| 7).await }
+            async move { passwords.run(Flow::default(), || 7).await }
         });
         while passwords.inner.queue.lock().waiting.len() > 2 {
             tokio::task::yield_now().await;

@@ -9,6 +9,7 @@ use quorate_core::admission::{Cost, Flow, Lane};
 use quorate_core::command::Command;
 use quorate_core::limits::{Client, Measure, Operation, Put, WAIT_MAX, is_exempt, stored_bytes};
 use quorate_core::mvcc::{ReadError, ReadMode};
+use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use smallvec::SmallVec;
@@ -81,6 +82,11 @@ impl Member {
         turn
     }
 
+    /// Records that `client` has granted or renewed a lease.
+    pub fn note_lease(&self, id: LeaseId, client: Client<'_>) {
+        self.limiter().note_lease(id, client, |id| self.published().leases.contains(id));
+    }
+
     /// Charges the size of a response to the rate limits that admitted its request.
     pub fn charge_response(&self, receipt: &Receipt, bytes: usize) {
         if !receipt.is_empty() {
@@ -120,10 +126,9 @@ impl Member {
         let mut add = |put: &'a pb::PutRequest| {
             let (key, operation) = (&put.key[..], Operation::put(&put.key, &put.value));
             let counts_keys = policy.counts(key, Measure::Keys);
-            if (counts_keys || policy.counts(key, Measure::Bytes))
-                && !put.ignore_value
-                && !is_exempt(&[operation])
-            {
+            // A put that keeps its value adds only to the history.
+            let grows = !put.ignore_value && (counts_keys || policy.counts(key, Measure::Bytes));
+            if (grows || policy.counts(key, Measure::History)) && !is_exempt(&[operation]) {
                 let exists = counts_keys && self.published().store.find(key, i64::MAX).is_some();
                 puts.push(Put { key, bytes: operation.bytes, old_bytes: exists.then_some(0) });
             }
@@ -162,7 +167,11 @@ impl Member {
         for (put, bytes) in puts.iter_mut().zip(sizes.map_err(status::of)?) {
             put.old_bytes = bytes;
         }
-        if puts.iter().any(|put| put.old_bytes.is_none_or(|old| old < put.bytes)) {
+        let adds = |put: &Put<'_>| {
+            put.old_bytes.is_none_or(|old| old < put.bytes)
+                || policy.counts(put.key, Measure::History)
+        };
+        if puts.iter().any(adds) {
             let give_up = self.uptime() + WAIT_MAX;
             self.await_ledger(&policy).await;
             while self.limiter().is_busy(&policy, &puts) && self.uptime() < give_up {
@@ -178,7 +187,7 @@ impl Member {
     pub async fn await_ledger(&self, policy: &Policy) {
         let revision = self.published().store.revision();
         let Some(actors) = self.limit_actors.get() else { return };
-        if !self.limiter().has_counted(policy, revision) {
+        if !self.limiter().has_counted(policy, &self.published().store) {
             let (reply, caught_up) = oneshot::channel();
             if actors.counter.try_send(CatchUp { revision, reply: Some(reply) }).is_ok() {
                 timeout(CATCH_UP_TIMEOUT, caught_up).await.ok();

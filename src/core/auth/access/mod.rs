@@ -127,7 +127,7 @@ pub enum AccessRequest<'a> {
     Snapshot,
     MoveLeader,
     Downgrade,
-    /// Any method of `quoratepb.Admin` or `quoratepb.Limits`.
+    /// Any method of `quoratepb.Admin`, `quoratepb.Limits` or `quoratepb.Clients`.
     Admin,
     /// A request for the key ranges that the caller may read and write.
     Scope,

@@ -1,5 +1,5 @@
-//! The prefix counter. Maintains the ledger, which holds the usage that counts against `max-bytes`
-//! and `max-keys`.
+//! The prefix counter. Maintains the ledger, which holds the usage that counts against the limits
+//! on storage.
 //!
 //! - in: `CatchUp` from the rule keeper, and from writes that are near a limit (member/limits.rs)
 //! - out: the ledger to the shared limiter
@@ -92,7 +92,7 @@ impl PrefixCounter {
             self.ledger.restart(revision);
             pin.narrow(revision);
         }
-        if !self.ledger.is_current(revision) {
+        if !self.ledger.is_current(&state.store) {
             let values = ValueReader::new(&*state.engine).with_cache(&*state.value_cache);
             let stepped = self.ledger.step(&state.store, &values.in_mode(ReadMode::KeepCache));
             if !pin.holds() {
@@ -109,7 +109,7 @@ impl PrefixCounter {
             self.written = written;
         }
         self.pin = Some(pin);
-        !self.ledger.is_current(revision)
+        !self.ledger.is_current(&state.store)
     }
 
     fn schedule(&mut self, has_more: bool, ctx: &mut Context<Self>) {
@@ -141,7 +141,8 @@ impl Handler<CatchUp> for PrefixCounter {
     type Result = ();
 
     fn handle(&mut self, CatchUp { revision, reply }: CatchUp, ctx: &mut Context<Self>) {
-        let mut has_more = !self.has_current_rules() && self.step();
+        let is_outdated = self.ledger.is_outdated(&self.shared.published.load().store);
+        let mut has_more = (is_outdated || !self.has_current_rules()) && self.step();
         while self.ledger.revision() < revision {
             has_more = self.step();
             if !has_more {

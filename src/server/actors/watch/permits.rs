@@ -7,7 +7,7 @@
 //! A watcher that loses its permission is paused, and cancelled only after [`GRACE`], because an
 //! operator who edits a role often revokes a permission and then grants it again. A block rule
 //! pauses a watcher for as long as the rule lasts, because many programs never reopen a cancelled
-//! watch.
+//! watch. So do a rate until the watcher's turn, and `max-watches` until there is room.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -38,12 +38,16 @@ pub struct Permit {
     holder: Arc<Holder>,
     /// Whether the watcher needs its user's read permission. False if authentication was disabled.
     is_checked: bool,
-    /// Whether a block rule pauses the watcher. The watcher of a lock waiter is exempt, or all
+    /// Whether limits pause the watcher. The watcher of a lock waiter is exempt, or all
     /// waiters queued behind it would stall.
     is_limited: bool,
     /// When the watcher is cancelled, unless its user regains read permission.
     deadline: Option<Uptime>,
-    _ticket: WatchTicket,
+    /// When a rate lets the watcher begin.
+    turn: Option<Uptime>,
+    /// Whether the watcher has to be checked again, even if no user or rule changes.
+    waits: bool,
+    ticket: WatchTicket,
 }
 
 impl Permit {
@@ -51,9 +55,10 @@ impl Permit {
         holder: Arc<Holder>,
         is_checked: bool,
         is_limited: bool,
+        turn: Option<Uptime>,
         ticket: WatchTicket,
     ) -> Self {
-        Permit { holder, is_checked, is_limited, deadline: None, _ticket: ticket }
+        Permit { holder, is_checked, is_limited, deadline: None, turn, waits: false, ticket }
     }
 }
 
@@ -94,14 +99,14 @@ impl WatchHub {
         }
     }
 
-    /// Checks all watchers. With `only_waiting`, checks only the watchers that are in their grace
-    /// period.
+    /// Checks all watchers. With `only_waiting`, checks only those that wait for their turn, for
+    /// room, or for the end of their grace period.
     fn check_permits(&mut self, only_waiting: bool, ctx: &mut Context<Self>) {
         let mut streams = Vec::from_iter(self.streams.keys().copied());
         streams.sort();
         for stream in streams {
             let permits = self.streams[&stream].permits.iter();
-            let due = permits.filter(|(_, permit)| !only_waiting || permit.deadline.is_some());
+            let due = permits.filter(|(_, permit)| !only_waiting || permit.waits);
             for id in Vec::from_iter(due.map(|(id, _)| *id)) {
                 self.check_permit(stream, id, ctx);
             }
@@ -109,7 +114,7 @@ impl WatchHub {
     }
 
     pub(super) fn check_permit(&mut self, stream: StreamId, id: i64, ctx: &mut Context<Self>) {
-        let Checked { auth, policy, has_timer, next_warning } = &mut self.checked;
+        let Checked { auth, policy, next_warning, .. } = &mut self.checked;
         let Some(open) = self.streams.get_mut(&stream) else { return };
         let (Some(permit), Some((key, end))) =
             (open.permits.get_mut(&id), self.hub.range_of(stream, id))
@@ -118,17 +123,29 @@ impl WatchHub {
         };
         let client = permit.holder.client();
         permit.is_checked &= auth.enabled();
+        let now = self.shared.now();
         if !permit.is_checked || auth.may_read(client.user, key, end) {
             permit.deadline = None;
-            return match permit.is_limited && policy.blocks_watch(client, Operation::read(key, end))
+            permit.turn.take_if(|turn| *turn <= now);
+            let has_room = permit.ticket.take_room();
+            permit.waits = !has_room || permit.turn.is_some();
+            if permit.is_limited
+                && (!has_room || policy.blocks_watch(client, Operation::read(key, end)))
             {
-                // Pause without pinning history: a block rule can last for days, and must not delay
+                // Pause without pinning history: a rule can last for days, and must not delay
                 // compaction.
-                true => self.hub.pause(stream, id, false),
-                false => self.hub.resume(stream, id),
-            };
+                self.hub.pause(stream, id, false);
+            } else if permit.turn.is_some() {
+                self.hub.pause(stream, id, true);
+            } else {
+                self.hub.resume(stream, id);
+            }
+            if permit.waits {
+                self.check_again(ctx);
+            }
+            return;
         }
-        let now = self.shared.now();
+        permit.waits = true;
         if permit.deadline.is_none() && next_warning.is_none_or(|at| at <= now) {
             *next_warning = Some(now.plus_ms(WARNING_INTERVAL_MS));
             tracing::warn!(
@@ -147,7 +164,13 @@ impl WatchHub {
             if open.permits.is_empty() {
                 self.denied.push(stream);
             }
-        } else if !std::mem::replace(has_timer, true) {
+        } else {
+            self.check_again(ctx);
+        }
+    }
+
+    fn check_again(&mut self, ctx: &mut Context<Self>) {
+        if !std::mem::replace(&mut self.checked.has_timer, true) {
             ctx.run_later(Duration::from_secs(1), |this, ctx| {
                 this.checked.has_timer = false;
                 this.update_hub(ctx);

@@ -16,7 +16,7 @@ use quorate_proto::mvccpb;
 
 use super::*;
 use crate::scheduler::Scheduler;
-use crate::state::limiter::Holder;
+use crate::state::limiter::{Arrival, Holder};
 use crate::state::shared::tests::Bench;
 
 /// The memory budget for watches.
@@ -131,10 +131,11 @@ impl Rig {
         let mut responses = self.open(stream);
         let holder = Holder::new(Client { user: "app", address: None });
         let ticket =
-            self.bench.shared.limiter.open_watch(holder.clone(), "k".into(), true).unwrap();
+            self.bench.shared.limiter.open_watch(holder.clone(), "k".into(), Arrival::New).unwrap();
         let request =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(prefix("k"))) };
-        let (permit, room) = (Some(Permit::new(holder, true, true, ticket)), oneshot::channel().0);
+        let (permit, room) =
+            (Some(Permit::new(holder, true, true, None, ticket)), oneshot::channel().0);
         let stream = StreamId(stream);
         self.hub.do_send(StreamRequest {
             stream,

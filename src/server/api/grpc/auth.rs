@@ -12,6 +12,7 @@ use tonic::{Request, Response, Status};
 use super::applied_response::{FromReply, propose};
 use super::call::unary;
 use crate::access::Access;
+use crate::admission::address_of;
 use crate::auth::identity::Principal;
 use crate::status;
 
@@ -90,7 +91,8 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
-        let run = |r, _| self.0.log_in(r);
+        let address = address_of(request.extensions());
+        let run = |r, _| self.0.log_in(r, address);
         unary(&self.0, Method::Authenticate, |_| false, request, run).await
     }
 

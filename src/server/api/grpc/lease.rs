@@ -32,7 +32,8 @@ use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use super::unary::GrpcBody;
 use crate::access::{self, Access};
-use crate::admission::labels_of;
+use crate::admission::memory_budget::Account;
+use crate::admission::{labels_of, limited_client};
 use crate::auth::identity::{Credentials, Principal};
 use crate::status;
 
@@ -58,10 +59,12 @@ impl Lease {
         if request.id == 0 {
             request.id = member.new_lease().0;
         }
-        let command = Command::LeaseGrant(request);
+        let (id, command) = (LeaseId(request.id), Command::LeaseGrant(request));
         member.check_write(&command, || Ok::<_, Status>(())).await?;
         let _admitted = member.admit_write(origin.flow(&principal), Cost::default()).await?;
-        propose(&self.0, &principal, command).await
+        let granted = propose(&self.0, &principal, command).await?;
+        member.note_lease(id, limited_client(origin.account(), principal.user()));
+        Ok(granted)
     }
 
     async fn revoke(
@@ -95,7 +98,7 @@ impl Lease {
         let principal = failover::in_stream(&self.0.member, sender.moves_on, principal).await;
         let user = principal.as_ref().ok().and_then(Principal::user);
         self.0.member.record_usage(&labels.with_user(user), Usage::request(request.encoded_len()));
-        principal.inspect_err(|status| {
+        let principal = principal.inspect_err(|status| {
             let lease = || format!("id:{id:x}");
             self.0.log_if_denied(status, credentials, Method::LeaseKeepAlive, lease, None);
         })?;
@@ -103,6 +106,10 @@ impl Lease {
         let header = self.0.member.current_header();
         let renewal = self.0.member.keep_alive(LeaseId(id));
         let ttl = failover::in_stream(&self.0.member, sender.moves_on, renewal).await?;
+        if ttl > 0 {
+            let client = limited_client(sender.account.as_ref(), principal.user());
+            self.0.member.note_lease(LeaseId(id), client);
+        }
         Ok(pb::LeaseKeepAliveResponse { header, id, ttl })
     }
 
@@ -180,6 +187,7 @@ type Renewal = BoxFuture<'static, Result<pb::LeaseKeepAliveResponse, Status>>;
 /// The identity of a keep-alive stream's client, for authorizing and auditing each renewal.
 struct Sender {
     credentials: Credentials<String>,
+    account: Option<Arc<Account>>,
     auditor: Option<Auditor>,
     /// See [`failover::moves_on`].
     moves_on: bool,
@@ -268,6 +276,7 @@ impl Lease {
             lease: self.clone(),
             sender: Arc::new(Sender {
                 credentials,
+                account: origin.account().cloned(),
                 auditor: Auditor::of(&self.0, origin),
                 moves_on: failover::moves_on(&self.0.member, origin),
             }),

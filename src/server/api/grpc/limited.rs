@@ -2,7 +2,7 @@
 //!
 //! Only the requests that [`operations`] lists are limited. All others have to work in an
 //! emergency: keep-alives, revokes, unlocks, logins, compaction, health checks and administrative
-//! calls.
+//! calls. `exempt.rs` recognises those that look like ordinary reads and writes.
 
 use std::any::Any;
 use std::sync::Arc;
@@ -10,19 +10,20 @@ use std::sync::Arc;
 use bytes::Bytes;
 use quorate_core::auth::access::{self, KeyOperation, Keys, RequiredPermission};
 use quorate_core::limits::{Action, Operation, Operations, is_exempt, operations_of_txn};
+use quorate_core::types::Uptime;
 use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb as election, v3lockpb as lock};
 use tonic::Status;
 
 use super::call::{InternalCall, RequestContext};
 use super::concurrency::Queue;
-use super::deadline;
 use super::range_stream::ChunkedRange;
+use super::{deadline, exempt};
 use crate::access::{Access, check};
 use crate::actors::watch::Permit;
 use crate::admission::limited_client;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
-use crate::state::limiter::{Holder, Turn};
+use crate::state::limiter::{Arrival, Holder, Turn};
 
 pub type AnyRequest = dyn Any + Send + Sync;
 
@@ -77,9 +78,23 @@ async fn judge(
         // Validate first, because an invalid transaction could name a huge number of directories.
         crate::access::Authorize::check(txn, access.member.limits().txn_ops_max)?;
     }
+    let member = &access.member;
+    if exempt::reads_lock_queue(request) || exempt::checks_health(&member.published(), &all) {
+        return Ok(Turn::default());
+    }
+    let deleted = exempt::only_deleted_key(&all);
+    let unlocks = || deleted.is_some_and(|key| member.published().leases.lease_of(key).is_some());
+    if unlocks() {
+        return Ok(Turn::default());
+    }
     let client = limited_client(origin.account(), principal.user());
     let permitted = || is_permitted(access, principal, &all);
-    access.member.take_turn(client, &all, deadline::timeout(origin.metadata), permitted).await
+    let turn = member.take_turn(client, &all, deadline::timeout(origin.metadata), permitted).await;
+    // The lock may have been taken through another member, and not be applied here yet.
+    if turn.is_err() && deleted.is_some() && member.read_index().await.is_ok() && unlocks() {
+        return Ok(Turn::default());
+    }
+    turn
 }
 
 fn operations<'a>(request: &'a AnyRequest, all: &mut Operations<'a>) {
@@ -156,29 +171,38 @@ impl Watchers {
 
     /// Admits or rejects a watcher that `principal` is already authorized for. Creating it counts
     /// as a read.
-    pub async fn admit(
+    ///
+    /// This never waits, because the next request on the stream may be that of another client behind
+    /// a proxy. Instead, the watch hub pauses the one watcher.
+    pub fn admit(
         &mut self,
         access: &Access,
         principal: &Principal,
         create: &pb::WatchCreateRequest,
     ) -> Result<Permit, Status> {
         let member = &access.member;
+        let (policy, state) = (member.limiter().policy(), member.published());
         let client = limited_client(self.account.as_ref(), principal.user());
-        let read = [Operation::read(&create.key, &create.range_end)];
-        let is_limited = !self.is_internal && !is_exempt(&read);
-        if is_limited && member.limiter().policy().judges_requests() {
-            let turn = Box::pin(member.take_turn(client, &read, None, || true)).await;
-            // Do not reject a watcher that has a start revision: its client may be resuming after a
-            // reconnect, and would not retry. Instead, the watch hub pauses the watcher while its
-            // client is blocked.
-            if create.start_revision <= 0 {
-                turn?;
-            }
-        }
+        let read = Operation::read(&create.key, &create.range_end);
+        let is_exempt = self.is_internal || is_exempt(&[read]);
+        let arrival = if is_exempt {
+            Arrival::Exempt
+        } else if create.start_revision > 0 {
+            // Its client may be resuming after a reconnect, and would not try again.
+            Arrival::Resumed { voters: state.members.voters().len() }
+        } else {
+            policy.check_new_watch(client, read)?;
+            Arrival::New
+        };
         self.holder.take_if(|holder| holder.client() != client);
         let holder = self.holder.get_or_insert_with(|| Holder::new(client)).clone();
-        let ticket = member.limiter().open_watch(holder.clone(), create.key.clone(), is_limited)?;
+        let ticket = member.limiter().open_watch(holder.clone(), create.key.clone(), arrival)?;
+        let is_limited = !is_exempt && !exempt::awaits_unlock(&state, create);
+        let turn = (is_limited && policy.judges_requests())
+            .then(|| policy.watch_turn(member.uptime(), client, read))
+            .filter(|wait| !wait.is_zero())
+            .map(|wait| Uptime((member.uptime() + wait).as_millis() as u64));
         let is_checked = member.limits().recheck_watches && !principal.is_nobody();
-        Ok(Permit::new(holder, is_checked, is_limited, ticket))
+        Ok(Permit::new(holder, is_checked, is_limited, turn, ticket))
     }
 }

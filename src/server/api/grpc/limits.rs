@@ -25,7 +25,7 @@ const COUNT_POLL: Duration = Duration::from_millis(50);
 #[derive(Clone)]
 pub struct Limits(pub Arc<Access>);
 
-fn parse(member: &Member, rule: &pb::LimitRule) -> Result<Rule, Status> {
+pub(super) fn parse(member: &Member, rule: &pb::LimitRule) -> Result<Rule, Status> {
     let settings = Vec::from_iter(rule.settings.iter().map(|it| (&it.key, &it.value)));
     Rule::parse(&settings, member.limits().quota.live)
         .map_err(|error| Status::invalid_argument(format!("invalid rule: {error}")))

@@ -23,8 +23,8 @@ use tower::service_fn;
 use super::response_stream::Responses;
 use super::unary::{RESPONSE_MAX, decoded, put_prefix};
 use super::{
-    admin, auth, cluster, election, health, inspect, kv, lease, limits, lock, maintenance, monitor,
-    times, watch,
+    admin, auth, clients, cluster, election, health, inspect, kv, lease, limits, lock, maintenance,
+    monitor, times, watch,
 };
 use crate::access::Access;
 use crate::admission::metered_body::PREFIX;
@@ -47,6 +47,7 @@ pub struct TonicRoutes {
     pub times: times::Times,
     pub monitor: monitor::Monitor,
     pub limits: limits::Limits,
+    pub clients: clients::Clients,
     /// The maximum size of a request in bytes.
     pub receive_max: usize,
 }
@@ -77,6 +78,7 @@ impl TonicRoutes {
             times: times::Times(access.clone()),
             monitor: monitor::Monitor(access.clone()),
             limits: limits::Limits(access.clone()),
+            clients: clients::Clients(access.clone()),
             receive_max,
         }
     }

@@ -425,7 +425,7 @@ impl Watch {
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         account.iter().for_each(|account| account.note_user(user));
                         match permission {
-                            Ok(user) => watchers.admit(&access, &user, create).await.map(Some),
+                            Ok(user) => watchers.admit(&access, &user, create).map(Some),
                             Err(status) => {
                                 let key = || format!("key:\"{}\"", create.key.escape_ascii());
                                 access.log_if_denied(

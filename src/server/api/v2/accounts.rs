@@ -19,6 +19,7 @@ use serde::de::DeserializeOwned;
 use super::reply::{failed, json, message, unauthorized, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
+use crate::admission::address_of;
 use crate::api::http::response::{json_string, method_not_allowed, not_found};
 use crate::audit::{Action, KeyOp, Notes, Subject};
 use crate::member::Member;
@@ -133,7 +134,7 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
         return method_not_allowed("GET,PUT,DELETE");
     }
     if !(is_enable && head.method == Method::GET) {
-        match access.permit_v2_administration(&head).await {
+        match access.permit_v2_administration(&head, address_of(&head.extensions)).await {
             Ok(true) => {}
             Ok(false) => return unauthorized(),
             Err(error) => return failed(&error),

@@ -31,7 +31,7 @@ use crate::actors::applier::v2_watchers::Events;
 use crate::actors::request::RequestError;
 use crate::admission::memory_budget::Account;
 use crate::admission::request_charge::{RequestCharge, length_max};
-use crate::admission::{flow_of_user, labels_of, limited_client};
+use crate::admission::{address_of, flow_of_user, labels_of, limited_client};
 use crate::audit::Notes;
 use crate::member::{Member, UsageGuard};
 use crate::state::limiter::Receipt;
@@ -88,7 +88,7 @@ async fn respond(
     let user = if is_guarded {
         let write = matches!(call.operation, Operation::Write(_));
         let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
-        let permitted = access.permit_v2(head, needs).await;
+        let permitted = access.permit_v2(head, address_of(&head.extensions), needs).await;
         match permitted.map_err(|error| Error::of_request(Code::RaftInternal, error.message()))? {
             (true, user) => user,
             (false, _) => {

@@ -16,7 +16,7 @@ use super::params;
 use super::reply::refused;
 use crate::actors::watch::GRACE;
 use crate::member::Member;
-use crate::state::limiter::{Holder, Receipt, WatchTicket};
+use crate::state::limiter::{Arrival, Holder, Receipt, WatchTicket};
 
 /// How often a delayed event is checked again.
 const POLL: Duration = Duration::from_millis(100);
@@ -83,7 +83,7 @@ impl WatchPermit {
     ) -> Result<Self, Status> {
         let (holder, key) = (Holder::new(client), Bytes::copy_from_slice(key));
         let judged = judged_key(&key, recursive).into();
-        let ticket = member.limiter().open_watch(holder.clone(), judged, true)?;
+        let ticket = member.limiter().open_watch(holder.clone(), judged, Arrival::New)?;
         let reader = if member.limits().recheck_watches { reader } else { Reader::Anyone };
         Ok(WatchPermit { holder, reader, key, recursive, _ticket: ticket })
     }

@@ -18,6 +18,7 @@ use serde::Deserialize;
 use super::reply::{failed, json, message, unauthorized, with_cluster};
 use crate::access::Access;
 use crate::actors::request::RequestError;
+use crate::admission::address_of;
 use crate::api::http::response::{PLAIN_TEXT, json_string, method_not_allowed, page, text_error};
 use crate::audit::Notes;
 use crate::member::{ChangeError, Member};
@@ -45,7 +46,7 @@ pub async fn serve(access: &Arc<Access>, request: Request, rest: &[u8]) -> Respo
         return method_not_allowed("GET,POST,DELETE,PUT");
     }
     if head.method != Method::GET {
-        match access.permit_v2_administration(&head).await {
+        match access.permit_v2_administration(&head, address_of(&head.extensions)).await {
             Ok(true) => {}
             Ok(false) => return unauthorized(),
             Err(error) => return failed(&error),

@@ -3,9 +3,10 @@
 //!
 //! `actors/limits/` decides which rules are in force, and counts the stored keys. `requests.rs`
 //! enforces block rules and rate limits, `writes.rs` storage limits, and `watches.rs` the limit on
-//! open watches. `report.rs` reports the usage of each limit. Without rules, a call only loads the
-//! empty [`Policy`].
+//! open watches. `report.rs` reports the usage of each limit, and `leases.rs` knows who keeps each
+//! lease alive. Without rules, a call only loads the empty [`Policy`].
 
+mod leases;
 mod policy;
 mod report;
 mod requests;
@@ -24,7 +25,7 @@ use slab::Slab;
 pub use self::policy::{ActiveRule, Origin, Outcome, Policy};
 pub use self::report::LimitUse;
 pub use self::requests::{Receipt, Turn};
-pub use self::watches::{Holder, WatchTicket};
+pub use self::watches::{Arrival, Holder, WatchTicket};
 pub use self::writes::StorageReservation;
 
 /// The storage usage that the prefix counter last published.
@@ -44,6 +45,7 @@ pub struct Limiter {
     /// All open watches. The policy changes only under this lock, so a closing watch decrements
     /// exactly the counts that include it.
     watches: Mutex<Slab<watches::OpenWatch>>,
+    leases: Mutex<leases::LeaseHolders>,
 }
 
 impl Limiter {

@@ -13,6 +13,8 @@ use quorate_telemetry::logging::rate_limit::Seldom;
 use quorate_telemetry::metrics::Metrics;
 use tonic::Status;
 
+use super::watches::WatchCount;
+
 /// The time between two log lines about the refusals of a rule.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -54,10 +56,10 @@ pub struct ActiveRule {
     pub rule: Rule,
     pub origin: Origin,
     pub(super) buckets: Mutex<Buckets>,
-    /// The number of open watches per directory, user or address.
-    pub(super) watches: Mutex<BTreeMap<Box<[u8]>, u64>>,
-    /// The reservations of in-flight writes, for `max-bytes` and `max-keys`.
-    reservations: [Mutex<Reservations>; 2],
+    /// The open watches per directory, user or address.
+    pub(super) watches: Mutex<BTreeMap<Box<[u8]>, WatchCount>>,
+    /// The reservations of in-flight writes, for each limit on storage.
+    reservations: [Mutex<Reservations>; 3],
     /// The request count and its metric, indexed by [`Outcome`].
     outcomes: [(AtomicU64, Counter); 3],
     log: Seldom,
@@ -98,7 +100,11 @@ impl ActiveRule {
     }
 
     pub(super) fn reservations(&self, measure: Measure) -> &Mutex<Reservations> {
-        &self.reservations[usize::from(measure == Measure::Keys)]
+        &self.reservations[match measure {
+            Measure::Bytes => 0,
+            Measure::Keys => 1,
+            _ => 2,
+        }]
     }
 
     /// Records a request that exceeds the rule, and refuses it unless the rule only counts.
@@ -118,7 +124,7 @@ impl ActiveRule {
     }
 }
 
-/// The `max-bytes` or `max-keys` limit of a rule.
+/// One limit on storage of a rule.
 pub(super) struct StorageLimit {
     pub active: Arc<ActiveRule>,
     pub scope: Arc<Scope>,

@@ -55,15 +55,17 @@ impl Limiter {
             })
         };
         let of_limit = |(measure, max): (Measure, f64)| match measure {
-            Measure::Bytes | Measure::Keys => of_storage(measure, max).unwrap_or_else(|| {
-                LimitUse { is_counting: true, ..LimitUse::of(measure, max, std::iter::empty()) }
-            }),
+            Measure::Bytes | Measure::Keys | Measure::History => of_storage(measure, max)
+                .unwrap_or_else(|| LimitUse {
+                    is_counting: true,
+                    ..LimitUse::of(measure, max, std::iter::empty())
+                }),
             Measure::Watches => {
                 let counts = active.watches.lock();
                 LimitUse::of(
                     measure,
                     max,
-                    counts.iter().map(|(name, open)| (&**name, *open as f64)),
+                    counts.iter().map(|(name, count)| (&**name, count.open() as f64)),
                 )
             }
             // A rate limit evicts idle names to make room, so the size of its table does not show

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use quorate_core::limits::{Client, Excess, Measure, Operation, is_exempt};
+use quorate_core::limits::{Client, Excess, Measure, Operation, WAIT_MAX, is_exempt};
 use smallvec::SmallVec;
 use tonic::Status;
 
@@ -33,11 +33,55 @@ impl Receipt {
 }
 
 impl Policy {
-    /// Whether a block rule withholds the events of a watch from its client.
+    /// Whether a block names `client`, for `key` or else for all keys.
+    pub fn blocks_client(&self, client: Client<'_>, key: Option<&[u8]>) -> bool {
+        let mut blocks = self.blocks.iter().filter(|it| it.enforces() && it.rule.is_per_client());
+        blocks.any(|it| it.rule.name_of(client, key).is_some())
+    }
+
+    /// Whether a block withholds the events of a watch from its client. That of a prefix alone does
+    /// not: only deletes pass it, and watchers that miss them would trust dead keys.
     pub fn blocks_watch(&self, client: Client<'_>, watch: Operation<'_>) -> bool {
-        let applies =
-            |it: &Arc<ActiveRule>| it.enforces() && it.rule.name_of(client, watch.key).is_some();
-        self.blocks.iter().any(applies) && !is_exempt(&[watch])
+        self.blocks_client(client, watch.key) && !is_exempt(&[watch])
+    }
+
+    /// Refuses a new watcher if its client may not read at all.
+    pub fn check_new_watch(&self, client: Client<'_>, watch: Operation<'_>) -> Result<(), Status> {
+        self.check_blocks(client, &[watch])?;
+        for active in &self.rates {
+            let mut reads = [Measure::Reads, Measure::ReadBytes].into_iter();
+            if let Some(measure) = reads.find(|it| active.rule.max(*it) == Some(0.0))
+                && let Some(name) = active.rule.name_of(client, watch.key)
+            {
+                active.exceeded(&name, Excess::Over(measure))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Charges a watcher as a read, and returns how long its first events have to wait. It is not
+    /// refused, because few programs open a watch again.
+    pub fn watch_turn(&self, now: Duration, client: Client<'_>, watch: Operation<'_>) -> Duration {
+        let mut longest = Duration::ZERO;
+        for active in &self.rates {
+            for charge in active.rule.charges(client, &[watch]) {
+                let mut buckets = active.buckets.lock();
+                // Watchers take only half of the time that calls may wait, or a burst of them would
+                // get the client's calls refused. They hold no place in the queue.
+                let turn = buckets.wait(now, &active.rule, &charge, WAIT_MAX / 2);
+                if turn.is_ok() {
+                    buckets.take(now, &active.rule, &charge, Duration::ZERO);
+                }
+                let wait = turn.unwrap_or(WAIT_MAX);
+                if !wait.is_zero() {
+                    active.count(Outcome::Delayed);
+                }
+                if active.enforces() {
+                    longest = longest.max(wait);
+                }
+            }
+        }
+        longest
     }
 
     pub fn check_blocks(

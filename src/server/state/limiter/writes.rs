@@ -1,4 +1,4 @@
-//! Checks a write against `max-bytes` and `max-keys`.
+//! Checks a write against the limits on storage.
 //!
 //! The ledger lags a little behind the store, and a put does not know the size of the value that it
 //! replaces. Far from a limit, neither matters. Near a limit, the caller must first let the ledger
@@ -7,6 +7,7 @@
 use std::sync::Arc;
 
 use quorate_core::limits::{Growth, Measure, Put, Tally};
+use quorate_core::mvcc::Snapshot;
 use smallvec::SmallVec;
 use tonic::Status;
 
@@ -53,10 +54,11 @@ impl Policy {
 }
 
 impl Limiter {
-    /// Whether the ledger covers all limits of `policy`, and all changes up to `revision`.
-    pub fn has_counted(&self, policy: &Policy, revision: i64) -> bool {
+    /// Whether the ledger covers all limits of `policy`, and all changes of `store`.
+    pub fn has_counted(&self, policy: &Policy, store: &Snapshot) -> bool {
         let ledger = &self.counted.load().ledger;
-        ledger.revision() >= revision
+        ledger.revision() >= store.revision()
+            && !ledger.is_outdated(store)
             && policy.storage.iter().all(|limit| ledger.tally(&limit.scope).is_some())
     }
 
@@ -68,8 +70,8 @@ impl Limiter {
         for limit in &policy.storage {
             let measure = limit.scope.measure;
             let margin = match measure {
-                Measure::Bytes => (written.bytes - counted.written.bytes) as f64 + NEAR_BYTES,
-                _ => (written.keys - counted.written.keys) as f64,
+                Measure::Keys => (written.keys - counted.written.keys) as f64,
+                _ => (written.bytes - counted.written.bytes) as f64 + NEAR_BYTES,
             };
             for growth in limit.scope.growth(puts) {
                 let tally =

@@ -1,7 +1,7 @@
 //! Applies the responses of a member to feeds and watchers.
 
 use super::super::wire::{Reply, ReplyKind, Response};
-use super::{Coalescer, Effect, FeedId, Watcher};
+use super::{Coalescer, Effect, Feed, FeedId, StreamId, Watcher};
 
 impl Coalescer {
     pub(super) fn created(&mut self, id: FeedId, response: &Response) {
@@ -126,6 +126,11 @@ impl Coalescer {
                 self.effects.push(Effect::Reply { stream: watcher.stream, reply });
             }
         }
+        // While one feed is paused, the member answers a progress request feed by feed.
+        let streams = Vec::from_iter(feed.watchers.iter().map(|at| self.watchers[*at].stream));
+        for stream in streams {
+            self.answer_progress(stream, response, |feed| feed.next > response.revision);
+        }
         self.merge(id);
     }
 
@@ -138,29 +143,41 @@ impl Coalescer {
                 feed.advance(mark + 1);
             }
         }
-        for (id, stream) in &mut self.streams {
-            if !stream.wants_progress
-                || stream.is_full
-                || !stream.behind.is_empty()
-                || !stream.unanswered.is_empty()
-            {
-                continue;
+        let asking = self.streams.iter().filter(|(_, stream)| stream.wants_progress);
+        for stream in Vec::from_iter(asking.map(|(id, _)| *id)) {
+            self.answer_progress(stream, response, |_| true);
+        }
+    }
+
+    /// Answers a client's progress request, if `response` covers the feeds of all its watchers.
+    fn answer_progress(
+        &mut self,
+        id: StreamId,
+        response: &Response,
+        covers: impl Fn(&Feed) -> bool,
+    ) {
+        let Some(stream) = self.streams.get_mut(&id) else { return };
+        if !stream.wants_progress
+            || stream.is_full
+            || !stream.behind.is_empty()
+            || !stream.unanswered.is_empty()
+        {
+            return;
+        }
+        let is_known = |watcher: &Watcher| {
+            let feed = watcher.feed.map(|feed| &self.feeds[&feed]);
+            watcher.shown <= response.revision
+                && feed.is_some_and(|feed| feed.watch_id.is_some() && covers(feed))
+        };
+        // The newest watcher is usually the last to be covered.
+        if stream.watchers.values().rev().all(|at| is_known(&self.watchers[*at])) {
+            stream.wants_progress = false;
+            for at in stream.watchers.values() {
+                self.watchers[*at].shown = response.revision;
             }
-            let mut watchers = stream.watchers.values().map(|at| &self.watchers[*at]);
-            let is_known = |watcher: &Watcher| {
-                watcher.shown <= response.revision
-                    && watcher.feed.is_some_and(|feed| self.feeds[&feed].watch_id.is_some())
-            };
-            if watchers.all(is_known) {
-                stream.wants_progress = false;
-                for at in stream.watchers.values() {
-                    self.watchers[*at].shown = response.revision;
-                }
-                let header = response.header.clone();
-                let reply =
-                    Reply { header, watch_id: Reply::NO_WATCHER, kind: ReplyKind::Progress };
-                self.effects.push(Effect::Reply { stream: *id, reply });
-            }
+            let header = response.header.clone();
+            let reply = Reply { header, watch_id: Reply::NO_WATCHER, kind: ReplyKind::Progress };
+            self.effects.push(Effect::Reply { stream: id, reply });
         }
     }
 }

@@ -153,7 +153,7 @@ without_subject! {
     pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
     quoratepb::TopRequest, quoratepb::ListLimitsRequest, quoratepb::TryLimitsRequest,
     quoratepb::MetricsRequest, quoratepb::RevisionTimesRequest, health::HealthCheckRequest,
-    health::HealthListRequest,
+    health::HealthListRequest, quoratepb::ListClientsRequest,
 }
 
 fn get(range: &pb::RangeRequest) -> KeyOp {
