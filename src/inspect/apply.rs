@@ -10,12 +10,13 @@ use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 
 use crate::error::{INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED};
+use crate::schedule::ordered;
 use crate::{Change, Inspector, Outcome, Plan};
 
 /// The initial batch limits, which are within the servers' defaults. A batch that is rejected as
 /// too large is halved.
-const BATCH_KEYS: usize = 128;
-const BATCH_BYTES: usize = 1 << 20;
+pub(crate) const BATCH_KEYS: usize = 128;
+pub(crate) const BATCH_BYTES: usize = 1 << 20;
 
 impl Change {
     /// Returns the `mod_revision` that the key must still have, which is 0 if it must not exist.
@@ -25,7 +26,7 @@ impl Change {
 
     /// Estimates the bytes that this change adds to a transaction, which contains the key three
     /// times.
-    fn request_bytes(&self) -> usize {
+    pub(crate) fn request_bytes(&self) -> usize {
         48 + 3 * self.key.len() + self.after.as_ref().map_or(0, |after| after.value_bytes as usize)
     }
 
@@ -38,11 +39,20 @@ impl Change {
     }
 }
 
+pub(crate) fn op(request: Request) -> pb::RequestOp {
+    pb::RequestOp { request: Some(request) }
+}
+
+/// Builds the reads whose responses [`failed_guards`] takes.
+pub(crate) fn reads<'a>(batch: impl IntoIterator<Item = &'a Change>) -> Vec<pb::RequestOp> {
+    let read = |key| pb::RangeRequest { key, keys_only: true, ..Default::default() };
+    keys(batch).map(|key| op(Request::RequestRange(read(key)))).collect()
+}
+
 /// Builds a transaction that writes all of `batch` or, if a guard fails, reads the keys to find
 /// which have changed.
-fn transaction(batch: &[Change]) -> pb::TxnRequest {
-    let mut txn = pb::TxnRequest::default();
-    let op = |request| pb::RequestOp { request: Some(request) };
+pub(crate) fn transaction(batch: &[Change]) -> pb::TxnRequest {
+    let mut txn = pb::TxnRequest { failure: reads(batch), ..Default::default() };
     for change in batch {
         let key = || change.key.clone();
         txn.compare.push(pb::Compare {
@@ -62,15 +72,13 @@ fn transaction(batch: &[Change]) -> pb::TxnRequest {
                 ..Default::default()
             }),
         }));
-        let read = pb::RangeRequest { key: key(), keys_only: true, ..Default::default() };
-        txn.failure.push(op(Request::RequestRange(read)));
     }
     txn
 }
 
 /// Returns, for each key of `batch`, whether its guard failed. Returns `None` if the response shows
 /// no changed key.
-fn failed_guards(batch: &[&Change], reply: &pb::TxnResponse) -> Option<Vec<bool>> {
+pub(crate) fn failed_guards(batch: &[&Change], reply: &pb::TxnResponse) -> Option<Vec<bool>> {
     let failed = batch.iter().zip(&reply.responses).map(|(change, read)| {
         let Some(Response::ResponseRange(range)) = &read.response else { return None };
         let now = range.kvs.first().map(|pair| pair.parse()).transpose().ok()?;
@@ -87,19 +95,22 @@ fn is_too_large(error: &CallError) -> bool {
 
 /// Whether the error proves that the transaction was not applied. "database space exceeded" does
 /// not, because etcd may apply the write that crosses its quota.
-fn is_refusal(error: &CallError) -> bool {
+pub(crate) fn is_refusal(error: &CallError) -> bool {
     error.is_before_execution()
+        || is_too_large(error)
         || [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&error.code())
         || error.is(ServerError::TooManyRequests)
 }
 
-fn keys<'a>(changes: impl IntoIterator<Item = &'a Change>) -> impl Iterator<Item = Bytes> {
+pub(crate) fn keys<'a>(
+    changes: impl IntoIterator<Item = &'a Change>,
+) -> impl Iterator<Item = Bytes> {
     changes.into_iter().map(|change| change.key.clone())
 }
 
 /// Returns how many changes from the front of `left` form the next batch, at least one. A batch
 /// attaches at most one lease, so that "lease not found" identifies the expired lease.
-fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usize {
+pub(crate) fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usize {
     let (mut bytes, mut lease) = (0, None);
     let fitting = left.iter().take(keys_max).take_while(|change| {
         bytes += change.request_bytes();
@@ -107,6 +118,19 @@ fn batch_len(left: &VecDeque<&Change>, keys_max: usize, bytes_max: usize) -> usi
             && (change.lease() == 0 || *lease.get_or_insert(change.lease()) == change.lease())
     });
     fitting.count().max(1)
+}
+
+/// Gives up the deletes at the end of `left` if a put was not written, because a deleted key may be
+/// the one that the put replaces. Returns whether there were any.
+fn hold_back_deletes(plan: &Plan, left: &mut VecDeque<&Change>, done: &mut Outcome) -> bool {
+    let puts = left.partition_point(|it| it.after.is_some());
+    let is_put = |key: &Bytes| plan.change(key).is_some_and(|it| it.after.is_some());
+    let holds = puts < left.len() && done.conflicts.iter().chain(&done.remaining).any(is_put);
+    if holds {
+        done.remaining.extend(keys(left.drain(puts..)));
+        done.error.get_or_insert_with(|| "nothing is deleted unless the rest is written".into());
+    }
+    holds
 }
 
 impl Inspector {
@@ -118,12 +142,19 @@ impl Inspector {
         plan: &Plan,
         mut should_continue: impl FnMut(&Outcome) -> bool + Send,
     ) -> Outcome {
-        let (mut left, mut done) = (VecDeque::from_iter(&plan.changes), Outcome::default());
-        let (mut keys_max, mut bytes_max) = (BATCH_KEYS, BATCH_BYTES);
+        let (mut left, mut done) = (ordered(plan), Outcome::default());
+        let (mut keys_max, mut bytes_max) =
+            plan.schedule.map_or((BATCH_KEYS, BATCH_BYTES), |it| (it.keys_max, it.bytes_max));
         while !left.is_empty() {
             if !should_continue(&done) {
                 done.error = Some("interrupted".into());
                 break;
+            }
+            if plan.schedule.is_some_and(|it| it.is_atomic) {
+                return self.apply_atomically(plan, keys_max).await;
+            }
+            if plan.schedule.is_some() && hold_back_deletes(plan, &mut left, &mut done) {
+                continue;
             }
             let len = batch_len(&left, keys_max, bytes_max);
             let batch: Vec<&Change> = left.range(..len).copied().collect();
@@ -205,7 +236,7 @@ impl Inspector {
     }
 
     /// Whether a read confirms that the key of `change` is unchanged since the plan was made.
-    async fn is_unchanged(&self, change: &Change) -> bool {
+    pub(crate) async fn is_unchanged(&self, change: &Change) -> bool {
         let planned = change.before.as_ref().map(|value| value.mod_revision);
         let found = self.get(&change.key, 0).await;
         found.is_ok_and(|pair| pair.map(|pair| pair.mod_revision) == planned)

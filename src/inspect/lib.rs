@@ -14,6 +14,7 @@
 #![forbid(unsafe_code)]
 
 mod apply;
+mod atomic;
 mod diff;
 mod error;
 pub mod file;
@@ -28,6 +29,7 @@ mod plan;
 mod reader;
 mod replay;
 mod revert;
+mod schedule;
 mod scope;
 pub mod span;
 mod spool;
@@ -42,6 +44,7 @@ use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
 pub use diff::Saved;
 pub use error::Error;
+pub use schedule::{ByteLimit, Fit, Misfit, Schedule};
 pub use types::*;
 
 /// Inspects a cluster with the credentials of its client. Cheap to clone.

@@ -147,6 +147,16 @@ impl<'a> Planner<'a> {
         self.options.check_memory(self.bytes)
     }
 
+    /// Returns the changes that are not conflicts so far.
+    pub fn changes(&self) -> &[Change] {
+        &self.plan.changes
+    }
+
+    /// Turns the changes that `is_conflict` selects into conflicts.
+    pub fn add_conflicts(&mut self, is_conflict: impl Fn(&Change) -> bool) {
+        self.plan.conflicts.extend(self.plan.changes.extract_if(.., |it| is_conflict(it)));
+    }
+
     /// Returns the reason to skip the change, if there is one.
     async fn obstacle(&mut self, change: &Change) -> Result<Option<Reason>, Error> {
         if !self.scope.writable.contains(&change.key) {

@@ -360,6 +360,9 @@ pub struct Plan {
     /// Warnings about `changes` and `conflicts`.
     pub warnings: Vec<Warning>,
     pub restricted: bool,
+    /// See [`Inspector::schedule`](crate::Inspector::schedule). Without one, the changes are
+    /// written in the order of their keys.
+    pub schedule: Option<crate::Schedule>,
     pub(crate) spool: Spool,
     /// The requested keys, and the part of them that the plan's creator could read.
     pub(crate) keys: Keys,

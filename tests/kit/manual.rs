@@ -5,8 +5,9 @@
 
 const MARK: &str = "<!-- tested -->";
 
-const PAGES: [&str; 11] = [
+const PAGES: [&str; 12] = [
     include_str!("../../docs/backup.md"),
+    include_str!("../../docs/files.md"),
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/migration.md"),
     include_str!("../../docs/operations/network.md"),

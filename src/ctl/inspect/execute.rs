@@ -32,7 +32,7 @@ pub struct PlanArgs {
     pub dry_run: bool,
     /// Do not ask for confirmation
     #[arg(short, long)]
-    yes: bool,
+    pub yes: bool,
 }
 
 impl PlanArgs {
@@ -231,6 +231,7 @@ impl Execution<'_> {
             "conflicts": conflicts,
             "warnings": plan.warnings,
             "restricted": plan.restricted,
+            "transactions": plan.schedule.map(|it| it.transactions),
         }));
         let complete = plan.is_complete() && outcome.is_none_or(Outcome::is_complete);
         line(format_args!(r#"{rest},"outcome":{},"complete":{complete}}}"#, json(&outcome)))

@@ -4,12 +4,14 @@ use std::ffi::OsString;
 use std::fs::File;
 use std::io::{self, Read};
 
+use bytes::Bytes;
 use clap::Args;
 use quorate_inspect::file::{ImportRequest, Imported};
 use quorate_inspect::{Error, Plan, Selection};
 
 use super::execute::{Execution, PlanArgs};
 use super::export::FileFormat;
+use super::import_checks::{Demands, Objections};
 use super::plan_text::Verb;
 use super::text::counted;
 use super::{Spelling, open};
@@ -31,15 +33,25 @@ pub struct ImportArgs {
     /// export's prefix
     #[arg(long, value_name = "string")]
     dest_prefix: Option<OsString>,
-    /// Delete keys under the prefix that are not in the file, except leased keys. Implies --strict
+    /// Delete keys under the prefix that are not in the file, except leased keys. Keys changed
+    /// since the export are conflicts
     #[arg(long)]
     prune: bool,
-    /// Abort without writing if the import would delete more than this many keys
+    /// Abort without writing if the import would delete more than this many keys. Without it,
+    /// --prune refuses deletes that do not fit the file
     #[arg(long, value_name = "uint")]
     max_deletes: Option<u64>,
-    /// Treat keys changed in this cluster since the export as conflicts, and do not overwrite them
+    /// Treat keys changed in this cluster since the export as conflicts, and do not overwrite them.
+    /// Refuse a file that cannot show them, except that --prune takes a file without a header and
+    /// refuses deletes outside the folder of its keys
     #[arg(long)]
     strict: bool,
+    /// Write all changes in one transaction, or none
+    #[arg(long)]
+    atomic: bool,
+    /// Neither write nor delete keys with this prefix, whether or not any exist; may be repeated
+    #[arg(long, value_name = "string")]
+    exclude_prefix: Vec<OsString>,
     /// Overwrite this key even if it has changed since the export; may be repeated
     #[arg(long, value_name = "string")]
     overwrite: Vec<OsString>,
@@ -114,47 +126,67 @@ impl ImportArgs {
         })
     }
 
-    /// Refuses a plan whose deletions look unintended. For example, `--prune` would delete all keys
-    /// that are missing from a truncated file.
-    fn check_deletes(&self, plan: &Plan, found: &Imported) -> Result<(), Failure> {
-        let refused = |why: String| Failure::new(Exit::Input, why);
-        let is_unattended = self.prune && !self.plan.asks() && !self.plan.dry_run;
-        match self.max_deletes {
-            Some(max) if plan.summary.delete > max => {
-                let keys = counted(plan.summary.delete, "key");
-                Err(refused(format!("the plan deletes {keys}, and --max-deletes is {max}"))
-                    .hint("nothing was written; check that the file is whole"))
+    /// Returns the keys of `plan` that `--exclude-prefix` covers.
+    fn excluded(&self, plan: &Plan, found: &Imported) -> Result<Vec<Bytes>, Failure> {
+        let prefixes = self.spelling.read_all(&self.exclude_prefix)?;
+        // Such a prefix may come from an unset shell variable.
+        let covers_all = |it: &&Bytes| found.shared.as_deref().unwrap_or_default().starts_with(it);
+        if let Some(prefix) = prefixes.iter().find(covers_all) {
+            return Err(Failure::arguments(format!(
+                "--exclude-prefix \"{}\" covers all keys of the file",
+                prefix.escape_ascii()
+            ))
+            .hint("nothing was written; check it for an unset variable"));
+        }
+        let changed = plan.changes.iter().chain(&plan.conflicts).map(|it| &it.key);
+        let keys = changed.chain(plan.skipped.iter().map(|it| &it.key));
+        Ok(keys.filter(|key| prefixes.iter().any(|it| key.starts_with(it))).cloned().collect())
+    }
+
+    /// Prints the objections that do not end this run, and returns the failure for the others.
+    fn refusal(&self, objections: Objections) -> Option<Failure> {
+        let Objections { mut refusals, unattended, warnings } = objections;
+        warnings.iter().for_each(|why| tell(format_args!("Warning: {why}.")));
+        if self.plan.yes {
+            refusals.extend(unattended);
+        } else if self.plan.dry_run {
+            unattended
+                .iter()
+                .for_each(|why| tell(format_args!("Warning: --yes is refused, as {why}.")));
+        }
+        let message = match &refusals[..] {
+            [] => return None,
+            [why] => why.clone(),
+            all => format!("the import is refused for these reasons:\n- {}", all.join("\n- ")),
+        };
+        Some(Failure::new(Exit::Input, message).hint("nothing was written"))
+    }
+
+    /// Implements `--exit-code`: fails if the store differs from the file, or if some keys could
+    /// not be compared.
+    fn compared(&self, plan: &Plan, found: &Imported) -> Result<(), Failure> {
+        // A key with a mistyped prefix is in the file, and not in the store.
+        let has_typo = self.prune && self.max_deletes.is_none() && found.first_stray.is_some();
+        if !plan.changes.is_empty() || plan.summary.left_out() > 0 || has_typo {
+            return Err(Failure::silent(Exit::Differs as u8));
+        }
+        match plan.restricted {
+            true => {
+                Err(Failure::new(Exit::Incomplete, "keys that you may not read were not compared"))
             }
-            // An empty prefix may come from an unset shell variable.
-            None if is_unattended && found.pruned.as_ref().is_some_and(|it| it.is_empty()) => {
-                Err(refused("the prefix is empty, so --prune covers all keys of the store".into())
-                    .hint("nothing was written; if that is meant, add --max-deletes N"))
-            }
-            // A key with a mistyped prefix would be skipped, and the intended key would be pruned.
-            None if is_unattended
-                && plan.summary.delete > 0
-                && let Some((key, line)) = &found.first_outside =>
-            {
-                Err(refused(format!(
-                    "line {line} has a key outside --prefix, \"{}\"",
-                    key.escape_ascii()
-                ))
-                .hint("nothing was written; correct it, or add --max-deletes N"))
-            }
-            None if is_unattended && !found.has_end => {
-                let hint = "nothing was written; add --max-deletes N, or end the file with the line ... \
-                            in YAML, or {\"end\":true} in JSON Lines";
-                Err(refused("the file has no end marker, so it may be cut off".into()).hint(hint))
-            }
-            _ => Ok(()),
+            false => Ok(()),
         }
     }
 }
 
 /// Prints notes and warnings about the file that the plan does not show.
 fn tell_of(found: &Imported, request: &ImportRequest) {
-    if found.outside > 0 {
-        tell(format_args!("The file also has {} outside --prefix.", counted(found.outside, "key")));
+    if let Some((key, line)) = found.first_stray.as_ref().or(found.first_outside.as_ref()) {
+        tell(format_args!(
+            "The file also has {} outside --prefix, such as \"{}\" in line {line}.",
+            counted(found.outside, "key"),
+            key.escape_ascii()
+        ));
     }
     if found.leased > 0 {
         tell(format_args!("--prune leaves {} with a lease alone.", counted(found.leased, "key")));
@@ -184,25 +216,14 @@ fn tell_of(found: &Imported, request: &ImportRequest) {
     if let Some((old, new)) = found.replaced.as_ref().zip(request.dest_prefix.as_ref()) {
         warn_of_separators(old, new);
     }
-    if let Some(prefix) = &found.pruned {
-        warn_of_pruned(prefix);
-    }
-}
-
-/// Implements `--exit-code`: fails if the store differs from the file, or if some keys could not be
-/// compared.
-fn compared(plan: &Plan) -> Result<(), Failure> {
-    if !plan.changes.is_empty() || plan.summary.left_out() > 0 {
-        return Err(Failure::silent(Exit::Differs as u8));
-    }
-    match plan.restricted {
-        true => Err(Failure::new(Exit::Incomplete, "keys that you may not read were not compared")),
-        false => Ok(()),
+    if let Some(subject) = &found.subject {
+        warn_of_pruned(&subject.prefix);
     }
 }
 
 pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
-    let (request, (input, name), selection) = (args.request()?, args.input()?, args.selection()?);
+    let (request, (input, name), mut selection) =
+        (args.request()?, args.input()?, args.selection()?);
     let (format, inspector) = open(globals).await?;
     let (plan, found) =
         inspector.plan_import(input, request.clone()).await.map_err(|error| match error {
@@ -212,7 +233,15 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
             error => error.into(),
         })?;
     tell_of(&found, &request);
-    let plan = inspector.select(plan, &selection).await?;
+    if args.strict && args.prune && !found.has_header {
+        tell("The file has no header, so --strict checks what is deleted, and finds no conflicts.");
+    }
+    selection.exclude.extend(args.excluded(&plan, &found)?);
+    let mut plan = inspector.select(plan, &selection).await?;
+    let fit = inspector.schedule(&mut plan, args.atomic).await?;
+    if let Some(why) = &fit.unknown {
+        tell(format_args!("Warning: the plan was not checked against the server's limits: {why}"));
+    }
     let execution = Execution {
         verb: if args.prune { Verb::Prune } else { Verb::Import },
         title: format!("Import of {}", counted(found.keys, "key")),
@@ -223,10 +252,12 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         again_at: None,
         export: None,
     };
-    if let Err(refusal) = args.check_deletes(&plan, &found) {
+    let demands =
+        Demands { max_deletes: args.max_deletes, strict: args.strict, atomic: args.atomic };
+    if let Some(refusal) = args.refusal(Objections::find(&demands, &plan, &found, &fit.misfits)) {
         execution.show_only(&plan)?;
         return Err(refusal);
     }
     execution.run(&inspector, &plan).await?;
-    if args.exit_code { compared(&plan) } else { Ok(()) }
+    if args.exit_code { args.compared(&plan, &found) } else { Ok(()) }
 }

@@ -6,6 +6,7 @@ mod execute;
 pub mod export;
 pub mod history;
 pub mod import;
+mod import_checks;
 pub mod ls;
 mod plan_text;
 pub mod revert;

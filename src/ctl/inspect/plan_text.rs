@@ -134,6 +134,14 @@ impl PlanText<'_> {
         out(&self.more(plan.skipped.len(), "left out"))?;
         let Summary { create, update, delete, .. } = sum;
         out(&format!("{title}: {create} to create, {update} to update, {delete} to delete.\n"))?;
+        match plan.schedule.map(|it| it.transactions) {
+            None => {}
+            Some(1) => out("It takes 1 transaction.\n")?,
+            Some(count) => out(&format!(
+                "It takes {count} transactions, and clients see the states between them. --atomic \
+                 takes one.\n"
+            ))?,
+        }
         let counts = [
             (sum.conflict, "in conflict"),
             (sum.leased + sum.lease_ended, "leased"),

@@ -9,6 +9,10 @@ use serde::de::{Deserializer, Error, IgnoredAny, SeqAccess, Visitor};
 use super::item::{Base64, Item, Sink};
 use super::text::Text;
 
+/// The flags with which Consul's clients mark the keys of locks and of semaphores. An export has no
+/// sessions, so only these show that a key was not meant to last.
+const LOCK_FLAGS: [u64; 2] = [0x2ddc_cbc0_58a5_0c18, 0xe0f6_9a2b_aa41_4de0];
+
 #[derive(Deserialize)]
 #[serde(
     deny_unknown_fields,
@@ -54,11 +58,13 @@ impl<'de> Visitor<'de> for Rows<'_, '_> {
         let mut send = |item| (self.sink)(item, self.line.get()).map_err(A::Error::custom);
         while let Some(Row { key, flags, value, session, .. }) = rows.next_element()? {
             let why = "missing field `flags`: a list is read as an export of Consul";
-            if flags.ok_or_else(|| A::Error::custom(why))? != 0 {
+            let flags = flags.ok_or_else(|| A::Error::custom(why))?;
+            let is_lock = LOCK_FLAGS.contains(&flags);
+            if flags != 0 && !is_lock {
                 send(Item::Flags)?;
             }
             let value = value.map(|it| it.0).unwrap_or_default();
-            send(Item::pair(key.into(), value, -i64::from(!session.is_empty())))?;
+            send(Item::pair(key.into(), value, -i64::from(is_lock || !session.is_empty())))?;
         }
         send(Item::Closed)
     }

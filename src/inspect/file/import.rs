@@ -43,6 +43,10 @@ struct Import<'a> {
     lost_revision: Option<i64>,
     /// See [`Imported::leased`].
     leased: u64,
+    /// Whether the pruned prefix has a key of the file.
+    keeps_any: bool,
+    /// Whether an export's revision is newer than the cluster's, as after a restore.
+    is_from_future: bool,
 }
 
 impl Import<'_> {
@@ -70,7 +74,7 @@ impl Import<'_> {
             self.planner.skip(hidden.key, Reason::ReadOnly)?;
         }
         if exported_at > Some(scope.newest) {
-            self.lost_revision = exported_at;
+            (self.lost_revision, self.is_from_future) = (exported_at, true);
         }
         pairs.sort_by(|a, b| a.key.cmp(&b.key));
         let keys: Vec<Bytes> = pairs.iter().map(|pair| pair.key.clone()).collect();
@@ -109,6 +113,20 @@ impl Import<'_> {
         Ok(())
     }
 
+    /// Finds the conflicts among `keys`, which were planned before their header was read.
+    async fn add_conflicts(&mut self, keys: &HashSet<Bytes>, revision: i64) -> Result<(), Error> {
+        let creates = self.planner.changes().iter().filter(|it| it.before.is_none());
+        let mut creates =
+            Vec::from_iter(creates.map(|it| it.key.clone()).filter(|key| keys.contains(key)));
+        creates.sort();
+        let deleted = self.existing(&creates, revision).await?;
+        self.planner.add_conflicts(|change| match &change.before {
+            Some(before) => before.mod_revision > revision && keys.contains(&change.key),
+            None => deleted.contains(&change.key),
+        });
+        Ok(())
+    }
+
     /// Plans to delete the unleased keys of `prefix` that the file lacks. Returns whether the
     /// caller may read only part of `prefix`.
     async fn prune(&mut self, prefix: &Bytes, file: &Content) -> Result<bool, Error> {
@@ -118,6 +136,7 @@ impl Import<'_> {
         let mut reader = Reader::new(self.inspector, readable, scope.newest, !scope.is_quorate());
         while reader.peek().await?.is_some() {
             let Some(pair) = reader.pop().filter(|it| !file.lines.contains_key(&it.key)) else {
+                self.keeps_any = true;
                 continue;
             };
             if pair.lease != 0 {
@@ -162,19 +181,26 @@ impl Inspector {
             planner,
             lost_revision: None,
             leased: 0,
+            keeps_any: false,
+            is_from_future: false,
         };
         while let Some(batch) = batches.recv().await {
             import.add(batch).await?;
         }
         let file = reading.await.expect("the reader does not panic").map_err(Error::File)?;
-        let restricted = match &file.found.pruned {
-            Some(prefix) => import.prune(prefix, &file).await?,
+        if let Some((keys, revision)) = &file.early {
+            import.add_conflicts(keys, *revision).await?;
+        }
+        let restricted = match &file.found.subject {
+            Some(subject) => import.prune(&subject.prefix, &file).await?,
             None => false,
         };
-        let Import { planner, lost_revision, leased, .. } = import;
-        Ok((
-            Plan { restricted, ..planner.finish() },
-            Imported { lost_revision, leased, ..file.found },
-        ))
+        let Import { planner, lost_revision, leased, keeps_any, is_from_future, .. } = import;
+        let mut found = Imported { lost_revision, leased, ..file.found };
+        found.finds_conflicts &= !is_from_future;
+        if let Some(subject) = &mut found.subject {
+            subject.keeps_any = keeps_any;
+        }
+        Ok((Plan { restricted, ..planner.finish() }, found))
     }
 }

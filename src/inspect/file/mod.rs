@@ -7,6 +7,7 @@ mod item;
 mod json_map;
 mod lines;
 mod read;
+mod subject;
 #[cfg(test)]
 mod tests;
 mod text;
@@ -15,6 +16,7 @@ mod yaml;
 pub use export::Exported;
 pub use import::ImportRequest;
 pub use read::Imported;
+pub use subject::{Overreach, Subject};
 
 /// The version in the header of an export.
 const VERSION: u32 = 1;

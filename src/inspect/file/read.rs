@@ -1,7 +1,7 @@
 //! Detects the format of a file, validates its items, and rewrites the prefix of its keys.
 
 use std::cell::Cell;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::io::Read;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
@@ -9,6 +9,7 @@ use bytes::Bytes;
 use quorate_proto::KeyValue;
 
 use super::item::{Export, Item, Sink};
+use super::subject::{Subject, shared};
 use super::text::Text;
 use super::{Format, ImportRequest, consul, json_map, lines, yaml};
 
@@ -23,6 +24,13 @@ pub struct Imported {
     pub outside: u64,
     /// The first skipped key, with its line number.
     pub first_outside: Option<(Bytes, u64)>,
+    /// The first skipped key that may be a typo, because no export explains it.
+    pub first_stray: Option<(Bytes, u64)>,
+    /// The bytes with which all keys to write begin.
+    pub shared: Option<Bytes>,
+    pub has_header: bool,
+    /// Whether each key can be compared with its state at the time of the export.
+    pub finds_conflicts: bool,
     /// Whether etcdctl has left out keys because of its `--limit`.
     pub is_limited: bool,
     /// Whether the exporting user could read only part of the prefix.
@@ -36,8 +44,8 @@ pub struct Imported {
     pub flagged: u64,
     /// The prefix that [`ImportRequest::dest_prefix`] replaces.
     pub replaced: Option<Bytes>,
-    /// The prefix that is pruned.
-    pub pruned: Option<Bytes>,
+    /// What is pruned.
+    pub subject: Option<Subject>,
     /// The number of leased keys that pruning does not touch.
     pub leased: u64,
     /// The export's revision, if it is from this cluster and was needed to detect conflicts, but
@@ -54,12 +62,15 @@ pub(super) struct Batch {
 }
 
 /// The result of reading the entire file.
+#[derive(Default)]
 pub(super) struct Content {
     pub found: Imported,
     /// The line number of each key, by its name after prefix rewriting.
     pub lines: HashMap<Bytes, u64>,
     /// The earliest [`Batch::exported_at`].
     pub exported_at: Option<i64>,
+    /// The keys before the first header, which were sent without its [`Batch::exported_at`].
+    pub early: Option<(HashSet<Bytes>, i64)>,
 }
 
 fn looks_encoded(pair: &KeyValue) -> bool {
@@ -111,6 +122,9 @@ impl Checker<'_> {
         found.has_end = false;
         if self.request.prefix.as_ref().is_some_and(|prefix| !pair.key.starts_with(prefix)) {
             found.outside += 1;
+            if self.exported.as_ref().is_none_or(|prefix| !pair.key.starts_with(prefix)) {
+                found.first_stray.get_or_insert_with(|| (pair.key.clone(), line));
+            }
             found.first_outside.get_or_insert((pair.key, line));
             return Ok(None);
         }
@@ -129,7 +143,10 @@ impl Checker<'_> {
 
     fn start(&mut self, export: Export, line: u64) -> Result<(), String> {
         self.check_ended()?;
-        self.content.found.is_restricted |= export.restricted;
+        let found = &mut self.content.found;
+        let is_first = !std::mem::replace(&mut found.has_header, true);
+        found.is_restricted |= export.restricted;
+        found.first_stray.take_if(|(key, _)| key.starts_with(&export.prefix));
         self.has_several_prefixes |= self.exported.as_ref().is_some_and(|it| *it != export.prefix);
         (self.open, self.exported) = (Some(line), Some(export.prefix));
         let keeps_names =
@@ -138,6 +155,12 @@ impl Checker<'_> {
         self.exported_at = source.map(|(_, revision)| revision);
         self.content.exported_at =
             self.content.exported_at.into_iter().chain(self.exported_at).min();
+        let Content { found, lines, early, .. } = &mut self.content;
+        found.finds_conflicts = source.is_some() && (is_first || found.finds_conflicts);
+        // A tool such as jq may move keys before the header.
+        if let Some(revision) = self.exported_at.filter(|_| is_first && !lines.is_empty()) {
+            *early = Some((lines.keys().cloned().collect(), revision));
+        }
         Ok(())
     }
 
@@ -147,7 +170,7 @@ impl Checker<'_> {
             Item::Pair(pair) => return self.pair(pair, line),
             Item::Start(export) => self.start(export, line)?,
             Item::End => (self.open, found.has_end) = (None, true),
-            Item::Closed => found.has_end = true,
+            Item::Closed => (found.has_end, found.first_stray) = (true, None),
             Item::More => found.is_limited = true,
             Item::Flags => found.flagged += 1,
             Item::NoValues if self.request.empty_values => {}
@@ -160,9 +183,12 @@ impl Checker<'_> {
         Ok(None)
     }
 
-    /// Returns the prefix to prune, after prefix rewriting. Fails unless the file covers that
-    /// prefix completely.
-    fn pruned(&self) -> Result<Bytes, String> {
+    fn keys(&self) -> impl Iterator<Item = &[u8]> {
+        self.content.lines.keys().map(|key| &key[..])
+    }
+
+    /// Returns what to prune. Fails unless the file covers that prefix completely.
+    fn subject(&self) -> Result<Subject, String> {
         let found = &self.content.found;
         if found.is_limited || found.is_restricted {
             let cause = if found.is_limited { "--limit" } else { "its user's permissions" };
@@ -186,7 +212,7 @@ impl Checker<'_> {
                 self.old_prefix().ok_or("the file names no prefix to prune: give it in --prefix")?
             }
         };
-        self.renamed(prefix.clone())
+        Ok(Subject::new(self.renamed(prefix.clone())?, prefix, self.exported.clone(), self.keys()))
     }
 
     fn finish(mut self) -> Result<Content, String> {
@@ -200,7 +226,8 @@ impl Checker<'_> {
             }
             _ => {}
         }
-        self.content.found.pruned = self.request.prune.then(|| self.pruned()).transpose()?;
+        self.content.found.subject = self.request.prune.then(|| self.subject()).transpose()?;
+        self.content.found.shared = shared(self.keys()).map(Bytes::copy_from_slice);
         self.content.found.replaced = self.old_prefix().cloned();
         Ok(self.content)
     }
@@ -250,10 +277,12 @@ pub(super) fn read(
     let line = Cell::new(1);
     let text = Text::new(input, &line).map_err(|error| error.to_string())?;
     let format = request.format.unwrap_or_else(|| guessed(text.head()));
-    let may_be_map =
-        request.format.is_none() && format == Format::Lines && text.head().starts_with(b"{");
-    let content = Content { found: Imported::default(), lines: HashMap::new(), exported_at: None };
-    let (open, exported, has_several_prefixes, exported_at) = Default::default();
+    let map = text.head().strip_prefix(b"{").filter(|_| format == Format::Lines);
+    // Only YAML allows a name without double quotes.
+    let map_format = map
+        .filter(|_| request.format.is_none())
+        .map(|rest| if rest.trim_ascii_start().starts_with(b"\"") { "json" } else { "yaml" });
+    let (open, exported, has_several_prefixes, exported_at, content) = Default::default();
     let mut checker = Checker {
         request,
         format,
@@ -277,9 +306,11 @@ pub(super) fn read(
         }
         Ok(())
     });
-    parsed.map_err(|why| match may_be_map && !has_items {
-        true => format!("{why}. If the file is one map of keys to values, add --format json"),
-        false => why,
+    parsed.map_err(|why| match map_format.filter(|_| !has_items) {
+        Some(name) => {
+            format!("{why}. If the file is one map of keys to values, add --format {name}")
+        }
+        None => why,
     })?;
     let exported_at = checker.exported_at;
     let content = checker.finish()?;

@@ -114,6 +114,11 @@ fn consul_exports_are_decoded() {
     assert_eq!(found(export, &ImportRequest::default()).unwrap().flagged, 1);
     let reply = r#"[{"LockIndex":1,"Key":"l","Flags":0,"Value":null,"Session":"a-b","CreateIndex":1,"ModifyIndex":2}]"#;
     assert_eq!(plain(reply).unwrap(), [pair(b"l", b"", -1)]);
+    // An export has no sessions. These are the flags of a lock and of a semaphore.
+    for flags in ["3304740253564472344", "16210313421097356768"] {
+        let held = format!(r#"[{{"key":"l","flags":{flags},"value":""}}]"#);
+        assert_eq!(plain(held).unwrap(), [pair(b"l", b"", -1)]);
+    }
 }
 
 #[test]
@@ -154,6 +159,58 @@ fn a_bad_map_or_list_is_refused_with_its_line() {
 }
 
 #[test]
+fn a_slip_in_yaml_is_refused_with_its_key_and_the_cure() {
+    let (block, quote, text) = ("has no lines: indent", "does not close: close", "single quotes");
+    for (slip, cure) in [
+        ("|\nrps: 10\n...\n", block),
+        (">-\n\nrps: 10\n", block),
+        ("|\n...\n", block),
+        ("|\n", block),
+        ("|", block),
+        (">5\n/c: 1\n", block),
+        ("\"1\n/c: 2\n/size: 27\"\n...\n", quote),
+        ("'tis\n/c: the dogs'\n", quote),
+        ("\"1\n...\n", quote),
+        ("\"1", quote),
+        ("*.example.org\n", text),
+        ("*/5 * * * *\n", text),
+        ("@daily\n", text),
+        ("`date`\n", text),
+        ("%d\n", text),
+        ("Note: hi\n", text),
+        ("- x\n", text),
+        ("> 5\n", text),
+        ("\"C:\\dir\"\n", text),
+        ("\"a\" or \"b\"\n", text),
+        ("'it's'\n", text),
+    ] {
+        let error = plain(format!("/a: 1\n/b: {slip}")).expect_err(slip);
+        let is_placed = error.starts_with("line 2: ") && error.contains("\"/b\"");
+        assert!(is_placed && error.contains(cure), "{slip}: {error}");
+    }
+    for file in ["/a: 1\n /b: 2\n", "/a: 1\n/b:2\n/c: 3\n", "/a: 1\n\t/b: 2\n"] {
+        assert!(plain(file).unwrap_err().contains("`KEY: VALUE`"), "{file}");
+    }
+    assert!(plain("{/a: b}").unwrap_err().ends_with("add --format yaml"));
+}
+
+#[test]
+fn valid_yaml_that_resembles_a_slip_is_read() {
+    let request = ImportRequest { format: Some(Format::Yaml), ..Default::default() };
+    for (file, value) in [
+        ("/a: \"1\n /b: 2\"\n", "1 /b: 2"),
+        ("/a: 'x\n\n  y\n\n  '\n", "x\ny\n"),
+        ("/a: \"x\\\n  y\"\n", "xy"),
+        ("/a: |2+\n\n...\n", "\n"),
+        ("/a: '*/5 * * * *'\n", "*/5 * * * *"),
+        ("{\n/a: \"x\ny\"\n}\n", "x y"),
+    ] {
+        let read = pairs(file.as_bytes(), &request);
+        assert_eq!(read, Ok(vec![pair(b"/a", value.as_bytes(), 0)]), "{file}");
+    }
+}
+
+#[test]
 fn a_cut_off_file_never_shows_an_end() {
     let all = [pair(b"a", b"1\n...\n2", 0), pair(b"b", b"...", 0)];
     let consul = r#"[{"key":"a","flags":0,"value":""},{"key":"b","flags":0,"value":""}]"#;
@@ -173,7 +230,7 @@ fn only_a_prefix_that_the_file_covers_is_pruned() {
     let pruned = |file: &str, prefix: Option<&'static str>, dest: Option<&'static str>| {
         let (prefix, dest_prefix) = (prefix.map(Into::into), dest.map(Into::into));
         let request = ImportRequest { prefix, dest_prefix, prune: true, ..Default::default() };
-        found(file, &request).map(|found| found.pruned.unwrap())
+        found(file, &request).map(|found| found.subject.unwrap().prefix)
     };
     assert_eq!(pruned(EXPORT, None, None).unwrap(), "/a/");
     assert_eq!(pruned(EXPORT, Some("/"), None).unwrap(), "/a/");

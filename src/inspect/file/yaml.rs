@@ -9,7 +9,7 @@ use std::iter;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
-use granit_parser::{Event, Parser, ScalarStyle, Span, Tag};
+use granit_parser::{ErrorKind, Event, Parser, ScalarStyle, ScanError, Span, Tag};
 use quorate_proto::KeyValue;
 
 use super::export::as_text;
@@ -82,6 +82,8 @@ struct Entries {
     is_in_map: bool,
     /// The key whose value comes next, with its line.
     key: Option<(Bytes, u64)>,
+    /// The last key that has got its value, with its line.
+    previous: Option<(Bytes, u64)>,
     anchors: HashMap<usize, Bytes>,
     aliased_bytes: usize,
 }
@@ -108,7 +110,16 @@ impl Entries {
             Event::Scalar { .. } | Event::SequenceStart { .. } if !self.is_in_map => {
                 return Err(NO_MAP.into());
             }
-            Event::Scalar { value, anchor_id, tag, .. } => {
+            Event::Scalar { value, anchor_id, tag, style, .. } => {
+                let is_block =
+                    matches!(style, ScalarStyle::Literal { .. } | ScalarStyle::Folded { .. });
+                if let Some((key, _)) = self.key.as_ref().filter(|_| is_block && value.is_empty()) {
+                    return Err(format!(
+                        "the block of \"{}\" has no lines: indent them, or write \"\" for an empty \
+                         value, and quote one that begins with | or >",
+                        key.escape_ascii()
+                    ));
+                }
                 let bytes = decoded(&value, tag.as_deref())?;
                 if anchor_id != 0 {
                     self.anchors.insert(anchor_id, bytes.clone());
@@ -126,7 +137,7 @@ impl Entries {
         };
         if let Some((key, line)) = self.key.clone() {
             sink(Item::pair(key, bytes, 0), line)?;
-            self.key = None;
+            self.previous = self.key.take();
             return Ok(());
         }
         if self.is_guess {
@@ -134,6 +145,37 @@ impl Entries {
         }
         self.key = Some((bytes, line));
         Ok(())
+    }
+
+    /// Words an error of the parser so that it names the key and the cure.
+    fn explained(&self, error: &ScanError) -> String {
+        use ErrorKind::{
+            DocumentIndicatorInQuotedScalar, InvalidIndentation, InvalidQuotedScalarIndent,
+            UnclosedQuotedScalar,
+        };
+        let (line, why) = (error.marker().line() as u64, message(&error.info()));
+        let is_open_quote = matches!(
+            error.kind(),
+            InvalidQuotedScalarIndent | UnclosedQuotedScalar | DocumentIndicatorInQuotedScalar
+        );
+        match (&self.key, self.key.as_ref().or(self.previous.as_ref())) {
+            (Some((key, first)), _) if is_open_quote => format!(
+                "line {first}: the value of \"{}\" opens a quote that its line does not close: \
+                 close it, or indent the lines that continue the value",
+                key.escape_ascii()
+            ),
+            (_, Some((key, first))) if *first == line && *error.kind() != InvalidIndentation => {
+                format!(
+                    "line {line}: YAML does not take the value of \"{}\" as text ({why}): put all \
+                     of it in single quotes, and double those within",
+                    key.escape_ascii()
+                )
+            }
+            _ => format!(
+                "line {line}: {why}: write each entry as `KEY: VALUE`, align the keys, and indent \
+                 the further lines of a value with spaces"
+            ),
+        }
     }
 
     fn repeated(&mut self, anchor: usize) -> Result<Bytes, String> {
@@ -188,11 +230,12 @@ pub fn parse(mut text: Text<'_>, is_guess: bool, sink: &mut Sink<'_>) -> Result<
         failure.replace(Some(format!("line {}: {why}", text.line.get())));
         None
     });
-    for event in Parser::new_from_iter(letters.fuse()) {
+    // Otherwise a quote that is not closed takes in the entries up to the next quote.
+    let options = granit_parser::options! { strict_indentation: true };
+    for event in Parser::new_from_iter_with_options(letters.fuse(), options) {
         // Check for a read error first, because the parser sees such an error as EOF.
         failure.take().map_or(Ok(()), Err)?;
-        let (event, span) =
-            event.map_err(|it| format!("line {}: {}", it.marker().line(), message(&it.info())))?;
+        let (event, span) = event.map_err(|error| entries.explained(&error))?;
         // The parser reads ahead, so a header is held back until the first event after its line.
         let is_passed = |(line, _): &mut (u64, String)| {
             *line < span.start.line() as u64 || matches!(event, Event::StreamEnd { .. })

@@ -92,7 +92,7 @@ fn a_prefix_becomes_equal_to_a_file_within_the_guards() {
                     .contains("deletes 2 keys")
             );
             assert!(
-                prune("--prefix a --dry-run", file, 0).1.contains("every key that begins with a,")
+                prune("--prefix a --dry-run", file, 3).1.contains("every key that begins with a,")
             );
             assert!(
                 prune("-y --prefix=", r#"{"a/kept":"no"}"#, 3).1.contains("the prefix is empty")
@@ -140,7 +140,9 @@ fn changes_since_an_export_are_conflicts_on_its_own_cluster() {
             );
             let foreign = file.replace(r#""cluster":""#, r#""cluster":"1","was":""#);
             for (flags, file) in [("", &foreign), (" --dest-prefix b/", &file)] {
-                let plan = user.run(&format!("import - --dry-run --strict{flags}"), file, 0).0;
+                let plan = user
+                    .run(&format!("import - --dry-run --prune --max-deletes 9{flags}"), file, 0)
+                    .0;
                 assert!(!plan.contains("conflict"), "{plan}");
             }
             for flag in ["--strict", "--prune"] {

@@ -5,8 +5,11 @@ mod commands;
 mod file;
 mod late_prev_kv;
 mod model;
+mod pipeline;
 mod revert;
 mod revision_times;
+mod traefik;
+mod transactions;
 mod undo;
 mod users;
 
