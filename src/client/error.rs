@@ -138,8 +138,8 @@ impl CallError {
     }
 
     pub(super) fn is_token_refused(&self) -> bool {
-        use ServerError::{AuthOldRevision, InvalidAuthToken, UserEmpty};
-        [InvalidAuthToken, AuthOldRevision, UserEmpty].into_iter().any(|it| self.is_exactly(it))
+        let CallError::Status { message, .. } = self else { return false };
+        ServerError::exactly(message).is_some_and(ServerError::is_of_token)
     }
 
     pub(super) fn is_of_older_users(&self) -> bool {

@@ -60,6 +60,11 @@ impl ServerError {
         ALL.iter().find(|(_, text)| matches(text)).map(|(error, _)| *error)
     }
 
+    /// Whether a new login may help.
+    pub fn is_of_token(self) -> bool {
+        matches!(self, Self::InvalidAuthToken | Self::AuthOldRevision | Self::UserEmpty)
+    }
+
     /// Like [`ServerError::of`], for decisions that repeat a write: the whole message has to match.
     pub(crate) fn exactly(message: &str) -> Option<Self> {
         ALL.iter().find(|(_, text)| message == *text).map(|(error, _)| *error)

@@ -10,7 +10,11 @@ use super::{Config, deployer, flags};
 
 pub(super) const FLAG: &str = "hold-cluster-version";
 
-/// A setting whose name differs from such a flag only in prefix, case or separators.
+/// The name of the hold as people remember it, without separators.
+const OTHER_WORDS: [&str; 6] =
+    ["hold", "holdversion", "holdcluster", "holdetcdversion", "versionhold", "clusterversionhold"];
+
+/// A setting whose name resembles that of such a flag.
 pub(super) struct Misspelling {
     flag: &'static str,
     form: Form,
@@ -24,7 +28,7 @@ impl Misspelling {
     /// Returns `None` if `name` resembles no such flag.
     pub fn of(form: Form, name: &str, value: &str) -> Option<Self> {
         let is_on = (!value.is_empty()).then(|| parse_bool(value) != Some(false));
-        meant_by(name).map(|flag| Misspelling { flag, form, name: name.to_owned(), is_on })
+        meant_by(form, name).map(|flag| Misspelling { flag, form, name: name.to_owned(), is_on })
     }
 
     pub fn all_in(env: &BTreeMap<String, String>) -> impl Iterator<Item = Self> {
@@ -57,15 +61,29 @@ fn variable(flag: &str) -> String {
 }
 
 /// Returns the flag that `name` resembles.
-pub(super) fn meant_by(name: &str) -> Option<&'static str> {
+pub(super) fn meant_by(form: Form, name: &str) -> Option<&'static str> {
     let letters = |text: &str| text.to_lowercase().replace(|it: char| !it.is_alphanumeric(), "");
     // A file key may have been put in a section by mistake.
-    let names = [name, name.rsplit('.').next().unwrap_or(name)].map(letters);
-    [FLAG, deployer::FLAG].into_iter().find(|flag| {
-        names.iter().any(|name| {
-            let prefix =
-                name.strip_suffix(&letters(flag)).map(|it| it.trim_end_matches("experimental"));
-            matches!(prefix, Some("" | "etcd" | "quorate" | "etcdquorate"))
-        })
+    [name, name.rsplit('.').next().unwrap_or(name)].map(letters).iter().find_map(|name| {
+        let rest = ["etcd", "quorate"].iter().fold(&**name, |it, own| it.trim_start_matches(own));
+        // A variable without our prefix may be another program's, so it needs all letters right.
+        // An unknown flag stops the start anyway.
+        let is_ours = rest != name || form == Form::Key;
+        let rest = rest.trim_start_matches("experimental");
+        let exact = [FLAG, deployer::FLAG].into_iter().find(|flag| rest == letters(flag));
+        let is_near = || OTHER_WORDS.contains(&rest) || is_one_typo_apart(rest, &letters(FLAG));
+        exact.or((is_ours && is_near()).then_some(FLAG))
     })
+}
+
+/// Whether one letter is missing, added or wrong, or two neighbours are swapped.
+fn is_one_typo_apart(written: &str, right: &str) -> bool {
+    let (written, right) = (written.as_bytes(), right.as_bytes());
+    let same = written.iter().zip(right).take_while(|(a, b)| a == b).count();
+    match (&written[same..], &right[same..]) {
+        ([a, b, rest @ ..], [c, d, other @ ..]) if (a, b) == (d, c) && rest == other => true,
+        (written, right) => [(1, 0), (0, 1), (1, 1)].into_iter().any(|(extra, missing)| {
+            written.get(extra..).is_some_and(|rest| Some(rest) == right.get(missing..))
+        }),
+    }
 }

@@ -313,7 +313,7 @@ fn parse_env(
             return Err(ConfigError::Shadowed(name.clone()));
         }
         let is_ours = name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX);
-        if is_ours && hold::meant_by(name).is_none() {
+        if is_ours && hold::meant_by(Form::Variable, name).is_none() {
             sources.notices.push(Notice::VariableUnknown { name: name.clone() });
         }
     }

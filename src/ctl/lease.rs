@@ -13,7 +13,7 @@ use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::limit::leases::Holder;
 use crate::output::{self, Confirmation, Members, Object, Page, Reply, Unsupported, base64, list};
-use crate::session::{Session, breathe};
+use crate::session::Session;
 use crate::values::signed;
 
 /// The server's error for a lease that does not exist.
@@ -77,18 +77,9 @@ fn only<'a>(args: &'a [OsString], wanted: &str) -> Result<&'a OsStr, Failure> {
 
 /// Renews a lease once. Returns `None` if the lease does not exist.
 async fn renew(session: &Session, id: i64) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
-    loop {
-        let mut stream = session.stream(methods::LEASE_KEEP_ALIVE).await?;
-        stream.send_message(&pb::LeaseKeepAliveRequest { id })?;
-        match stream.message().await {
-            Ok(Some(reply)) => return Ok(Some(reply).filter(|reply| reply.ttl > 0)),
-            Err(error) if !error.connection_lost() && !error.is_early_refusal() => {
-                return Err(error.into());
-            }
-            // The server is down or partitioned, so retry: another server may respond.
-            Ok(None) | Err(_) => breathe().await,
-        }
-    }
+    let request = pb::LeaseKeepAliveRequest { id };
+    let (_, reply) = session.open(methods::LEASE_KEEP_ALIVE, &request, |_| false).await?;
+    Ok(Some(reply).filter(|reply| reply.ttl > 0))
 }
 
 /// Renews a lease for as long as it lives.

@@ -243,6 +243,26 @@ impl Session {
             }
         }
     }
+
+    /// Opens a stream at a server that answers `request`, as [`Client::open`] does.
+    ///
+    /// # Errors
+    /// If the stream or the login is refused, or no server can be reached in time.
+    pub async fn open<Q: Message, R: Message + Default>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+        rejects_token: fn(&R) -> bool,
+    ) -> Result<(Stream<Q, R>, R), Failure> {
+        let is_passing = |error: &_| is_passing(error, true) || matches!(error, CallError::Ended);
+        let mut attempts = self.wait.attempts();
+        loop {
+            match self.client.open(method, request, rejects_token).await {
+                Err(error) if is_passing(&error.error) => attempts.pause(error).await?,
+                done => return Ok(done?),
+            }
+        }
+    }
 }
 
 fn too_large(what: &str, len: usize, limit: usize, flag: &str) -> Failure {

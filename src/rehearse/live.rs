@@ -5,7 +5,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{self, Receiver, RecvTimeoutError, Sender};
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Dialer, Endpoint, Options, ServerError, Stream, methods, v2};
+use quorate_client::{
+    CallError, Client, Dialer, Endpoint, Options, ServerError, Stream, methods, v2,
+};
 use quorate_config::DEFAULT_QUOTA_BYTES;
 use quorate_ctl::program::Failure;
 use quorate_health::Cluster;
@@ -180,7 +182,8 @@ impl Live<'_> {
         let request = pb::HashKvRequest { revision };
         // A method built from the path is never retried, unlike the `HASH_KV` constant.
         let once = quorate_client::Method::new(methods::HASH_KV.path());
-        Ok(self.context.wait(COSTLY_TIMEOUT, self.client.call(once, &request))??)
+        let answer = self.context.wait(COSTLY_TIMEOUT, self.client.call(once, &request))?;
+        answer.map_err(|refused| of_call_for_root(refused.error))
     }
 
     /// Streams a new snapshot, and passes its chunks to `write`.
@@ -199,7 +202,9 @@ impl Live<'_> {
             self.context.wait(self.timeout, self.client.stream(methods::SNAPSHOT))??;
         stream.send_only(&pb::SnapshotRequest {});
         let mut checked = Instant::now();
-        while let Some(part) = self.context.wait(COSTLY_TIMEOUT, stream.message())?? {
+        while let Some(part) =
+            self.context.wait(COSTLY_TIMEOUT, stream.message())?.map_err(of_call_for_root)?
+        {
             if checked.elapsed() >= SIZE_CHECK_INTERVAL {
                 let blocked = "etcd has stopped answering, as a defragmentation makes it do until the \
                                snapshot ends. Rehearse when none is scheduled";
@@ -233,6 +238,14 @@ impl Live<'_> {
             sender.send(Err(stop.within("the watch on etcd has ended").into_not_made())).ok();
         });
         Ok(Watch { revisions, backlog, task })
+    }
+}
+
+/// Converts the error of a call that only root may make. A denial says nothing about the move.
+fn of_call_for_root(error: CallError) -> Stop {
+    match error.is(ServerError::PermissionDenied) {
+        true => not_made("permission denied: give --user, of a user with the role root"),
+        false => error.into(),
     }
 }
 

@@ -17,7 +17,7 @@ use super::connection::{ActiveConnection, Connection, Options};
 use super::endpoint::Endpoint;
 use super::error::{CallError, ConnectError, check_status};
 use super::frame::{HEADER, Malformed, REPLY_BYTES_MAX, decoded, encoded, split};
-use super::methods::Method;
+use super::methods::{self, Method};
 use super::stream::Stream;
 
 pub use forward::RawCall;
@@ -264,6 +264,34 @@ impl Channel {
         }
         let (response, send) = self.start(method.path, None, &HeaderMap::new()).await?;
         Ok(Stream::new(send, response, self.hold()))
+    }
+
+    /// Opens a stream, sends `request`, and waits for the first response. If the server rejects the
+    /// token, the channel logs in and tries once more. `rejects_token` recognises a rejection that
+    /// comes as a response.
+    pub(super) async fn open<Q: Message, R: Message + Default>(
+        &mut self,
+        method: Method<Q, R>,
+        request: &Q,
+        rejects_token: fn(&R) -> bool,
+    ) -> Result<(Stream<Q, R>, R), CallError> {
+        let mut may_log_in = self.connection.dialer().options().credentials.is_some();
+        loop {
+            let mut stream = self.stream(method).await?;
+            if [methods::WATCH.path, methods::LEASE_KEEP_ALIVE.path].contains(&method.path) {
+                // If the server has already ended the stream, reading it tells why.
+                stream.send_message(request).ok();
+            } else {
+                stream.send_only(request);
+            }
+            let first = stream.message().await.and_then(|first| first.ok_or(CallError::Ended));
+            let is_rejected =
+                first.as_ref().map_or_else(CallError::is_token_refused, rejects_token);
+            if !is_rejected || !std::mem::take(&mut may_log_in) {
+                return Ok((stream, first?));
+            }
+            self.renew_token().await?;
+        }
     }
 
     /// Returns the guard that a new stream keeps for as long as it is open.

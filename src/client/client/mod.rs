@@ -432,6 +432,30 @@ impl Client {
             }
         }
     }
+
+    /// Opens a stream with its first request, and returns it with the first response. Unlike
+    /// [`Client::stream`], this fails over if a server refuses the stream, as a learner does, and
+    /// logs in again if the token is rejected. So `request` has to be idempotent.
+    ///
+    /// A watch reports a rejected token in a response, which `rejects_token` recognises.
+    ///
+    /// # Errors
+    /// The error of the last attempt, with its endpoint.
+    pub async fn open<Q: Message, R: Message + Default>(
+        &self,
+        method: Method<Q, R>,
+        request: &Q,
+        rejects_token: fn(&R) -> bool,
+    ) -> Result<(Stream<Q, R>, R), ClientError> {
+        let mut tries = self.tries(true);
+        loop {
+            let mut channel = tries.channel().await?;
+            let done = channel.open(method, request, rejects_token).await;
+            if let Some(outcome) = tries.outcome(channel, done) {
+                return outcome;
+            }
+        }
+    }
 }
 
 #[cfg(test)]

@@ -61,7 +61,7 @@ async fn deleted(session: &Session, key: Bytes, revision: i64) -> Result<(), Fai
 /// Waits until `key`, which existed at `revision`, is gone.
 pub async fn gone(session: &Session, key: Bytes, mut revision: i64) {
     let request = pb::RangeRequest { key: key.clone(), count_only: true, ..Default::default() };
-    // A compaction or an expired token also cancels the watch, so the key has to be checked again.
+    // A compaction or a lost permission also cancels the watch, so the key has to be checked again.
     while deleted(session, key.clone(), revision).await.is_err() {
         match session.call(methods::RANGE, &request).await {
             Ok(found) if found.count == 0 => return,

@@ -164,9 +164,8 @@ async fn streamed(
     session: &Session,
     request: &pb::RangeRequest,
 ) -> Result<pb::RangeResponse, Failure> {
-    let mut stream = session.stream(methods::RANGE_STREAM).await?;
-    stream.send_only(request);
-    let mut whole = pb::RangeResponse::default();
+    let (mut stream, first) = session.open(methods::RANGE_STREAM, request, |_| false).await?;
+    let mut whole = first.range_response.unwrap_or_default();
     while let Some(part) = stream.message().await? {
         let Some(part) = part.range_response else { continue };
         whole.header = part.header.or(whole.header);

@@ -1,6 +1,8 @@
 //! A watch that reconnects, and resumes where it left off, if its server is lost.
 
-use quorate_client::{CallError, Stream, methods};
+use std::pin::Pin;
+
+use quorate_client::{CallError, ServerError, Stream, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 
@@ -22,12 +24,18 @@ pub enum WatchMessage {
     End(pb::WatchResponse, String),
 }
 
+type WatchStream = Stream<pb::WatchRequest, pb::WatchResponse>;
+type Opening = dyn Future<Output = Result<(WatchStream, pb::WatchResponse), Failure>> + Send;
+
 /// A watch.
 pub struct Watch {
     session: Session,
     /// The create request. Its start revision advances as events are received.
     request: pb::WatchCreateRequest,
-    stream: Option<Stream<pb::WatchRequest, pb::WatchResponse>>,
+    /// Kept here, so that a caller can cancel [`Watch::next`] without a restart of the watch.
+    opening: Option<Pin<Box<Opening>>>,
+    stream: Option<WatchStream>,
+    wants_progress: bool,
 }
 
 fn wrap(request: RequestUnion) -> pb::WatchRequest {
@@ -37,31 +45,34 @@ fn wrap(request: RequestUnion) -> pb::WatchRequest {
 impl Watch {
     /// `session` must wait for its servers indefinitely.
     pub fn new(session: Session, request: pb::WatchCreateRequest) -> Self {
-        Watch { session, request, stream: None }
+        Watch { session, request, opening: None, stream: None, wants_progress: false }
     }
 
-    /// Requests a progress notification.
+    /// Requests a progress notification, once the stream is open.
     pub fn ask_progress(&mut self) {
-        if let Some(stream) = &mut self.stream {
+        self.wants_progress = true;
+    }
+
+    async fn open(&mut self) -> Result<pb::WatchResponse, Failure> {
+        let opening = self.opening.get_or_insert_with(|| {
+            let request = wrap(RequestUnion::CreateRequest(self.request.clone()));
+            let session = self.session.clone();
+            Box::pin(async move { session.open(methods::WATCH, &request, rejects_token).await })
+        });
+        let opened = opening.await;
+        self.opening = None;
+        let (stream, first) = opened?;
+        self.stream = Some(stream);
+        Ok(first)
+    }
+
+    async fn receive(&mut self) -> Result<Option<pb::WatchResponse>, Failure> {
+        let Some(stream) = &mut self.stream else { return self.open().await.map(Some) };
+        if std::mem::take(&mut self.wants_progress) {
             let request = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
             // If the stream is broken, the request is lost with it, and `next` opens a new stream.
             let _lost = stream.send_message(&wrap(request));
         }
-    }
-
-    async fn receive(&mut self) -> Result<Option<pb::WatchResponse>, Failure> {
-        let stream = match &mut self.stream {
-            Some(stream) => stream,
-            None => {
-                let stream = self.stream.insert(self.session.stream(methods::WATCH).await?);
-                let request = wrap(RequestUnion::CreateRequest(self.request.clone()));
-                if stream.send_message(&request).is_err() {
-                    self.stream = None;
-                    return Ok(None);
-                }
-                stream
-            }
-        };
         match stream.message().await {
             Ok(Some(response)) => Ok(Some(response)),
             Err(error) if !is_passing(&error) => Err(error.into()),
@@ -104,6 +115,10 @@ impl Watch {
             return Ok(WatchMessage::News(response));
         }
     }
+}
+
+fn rejects_token(response: &pb::WatchResponse) -> bool {
+    ServerError::of(&response.cancel_reason).is_some_and(ServerError::is_of_token)
 }
 
 fn is_passing(error: &CallError) -> bool {

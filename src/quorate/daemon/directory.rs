@@ -68,6 +68,12 @@ pub(super) fn engine(config: &Config) -> Result<&'static BuiltIn, StartError> {
     }
 }
 
+/// Whether the directory holds the files of an engine.
+pub(super) fn has_engine(data_dir: &Path) -> bool {
+    engine_built_in::present(data_dir).is_ok_and(|present| !present.is_empty())
+        || under_repair(data_dir).is_some()
+}
+
 /// Returns the engine whose files an interrupted repair has moved aside.
 fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
     let kept = data_dir.join("member").join(DAMAGED);

@@ -1,6 +1,7 @@
 //! Runs a started member: accepts connections, publishes the member to the cluster, and shuts down
 //! in reverse order.
 
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -79,8 +80,10 @@ impl Daemon {
         // The peer port opens first, because publishing needs a leader, and an election needs peer
         // connections.
         self.accept(|port| port == Port::Peer);
+        self.log_serving(|port| port == Port::Peer);
         if self.process.standby.is_none() {
             self.accept(|port| port == Port::Metrics);
+            self.log_serving(|port| port == Port::Metrics);
         }
         task(report::peer_urls(
             self.member.clone(),
@@ -121,8 +124,11 @@ impl Daemon {
         if let Some(log) = &self.process.audit {
             log.start(self.member.published().store.revision());
         }
+        self.member.end_quorum_wait();
         self.accept(|_| true);
+        self.log_serving(|port| matches!(port, Port::Client | Port::ClientHttp));
         if let Some(standby) = self.process.standby.take() {
+            self.log_serving(|port| port == Port::Metrics);
             standby.end().await;
         }
         self.process.restart.member_is_ready();
@@ -160,9 +166,6 @@ impl Daemon {
     fn accept(&mut self, wanted: fn(Port) -> bool) {
         for (socket, served) in self.process.sockets.iter().zip(&mut self.services) {
             let Some(served) = served.take_if(|_| wanted(socket.port)) else { continue };
-            for url in &socket.urls {
-                tracing::info!(address = url.as_str(), "{}", socket.port.serving());
-            }
             match socket.port {
                 Port::Peer => self.peer_ports.accept(socket, served),
                 _ => self.client_ports.accept(socket, served),
@@ -170,13 +173,40 @@ impl Daemon {
         }
     }
 
+    fn log_serving(&self, wanted: fn(Port) -> bool) {
+        for socket in self.process.sockets.iter().filter(|socket| wanted(socket.port)) {
+            for url in &socket.urls {
+                tracing::info!(address = url.as_str(), "{}", socket.port.serving());
+            }
+        }
+    }
+
+    /// Opens the client ports of a member that is not ready, for its status alone.
+    fn serve_status(&mut self) {
+        tracing::warn!(
+            hint = "start the other members; if they are lost, see docs/operations/recovery.md",
+            "waiting for a quorum; clients get only the status and health of this member"
+        );
+        let workers = self.client_ports.workers.clone();
+        self.client_ports.workers = workers.during_quorum_wait(self.member.clone());
+        self.accept(|_| true);
+    }
+
     /// Publishes this member's attributes to the cluster. Fails with the exit reason if the member
     /// stops first.
     async fn publish(&mut self) -> Result<(), ExitReason> {
-        let published = tokio::select! {
-            published = assembly::publish(&self.member, &*self.peers, &self.process.config) => published,
-            reason = self.exits.recv() => return Err(self.ended(reason)),
-            Some(error) = self.process.failed_listeners.recv() => return Err(listener_ended(&error)),
+        let (member, peers) = (self.member.clone(), self.peers.clone());
+        let config = self.process.config.clone();
+        let mut publishing = pin!(assembly::publish(&member, &*peers, &config));
+        let published = loop {
+            // After a repair, the standby has the client ports.
+            let is_silent = self.process.standby.is_none() && !member.awaits_quorum();
+            tokio::select! {
+                published = &mut publishing => break published,
+                () = member.begin_quorum_wait(), if is_silent => self.serve_status(),
+                reason = self.exits.recv() => return Err(self.ended(reason)),
+                Some(error) = self.process.failed_listeners.recv() => return Err(listener_ended(&error)),
+            }
         };
         if published {
             return Ok(());

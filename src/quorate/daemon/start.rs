@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use engine_api::Options;
+use engine_built_in::BuiltIn;
 use quorate_config::{Config, ConfigError, Gate, url};
 use quorate_core::repair::Finding;
 use quorate_server::actors::backup::Destination;
@@ -220,10 +221,7 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
     // The settings are always logged first, even if the next log line rejects them.
     report::settings(&config);
     let engine = engine?;
-    if engine != engine_built_in::DEFAULT
-        && config.given.engine.is_empty()
-        && !config.wants_etcd_files()
-    {
+    if is_adopted(&config, engine) {
         tracing::info!(
             engine = engine.name(),
             "no engine is named: the member goes on with the one whose data lies in its directory"
@@ -234,6 +232,13 @@ fn prepare(config: &Config) -> Result<Config, StartError> {
         memory::lock()?;
     }
     Ok(config)
+}
+
+/// Whether only the files in the data directory explain why the member uses `engine`.
+fn is_adopted(config: &Config, engine: &BuiltIn) -> bool {
+    config.given.engine.is_empty()
+        && directory::has_engine(&config.member.data_dir)
+        && (engine != engine_built_in::DEFAULT || config.wants_etcd_files())
 }
 
 pub(super) fn tokens(config: &Config) -> Result<Arc<Tokens>, ConfigError> {
@@ -292,6 +297,24 @@ mod tests {
             config.member.data_dir = dir.path().to_owned();
             std::fs::create_dir_all(dir.path().join("member/damaged").join(kept)).expect("made");
             assert_eq!(prepare(&config).expect("it is valid").storage.engine.name(), name);
+        }
+    }
+
+    #[test]
+    fn under_the_name_etcd_only_an_existing_directory_has_an_engine_to_adopt() {
+        for engine in [engine_built_in::DEFAULT, engine_built_in::etcds().expect("it is built in")]
+        {
+            let dir = tempfile::tempdir().expect("a directory for the test");
+            let mut config = Config::default();
+            config.member.data_dir = dir.path().to_owned();
+            config.extra_mut().is_called_etcd = true;
+            assert!(!is_adopted(&config, engine));
+            let home = engine.home(dir.path()).expect("it has files");
+            std::fs::create_dir_all(&home.dir).expect("made");
+            if home.file.is_some() {
+                std::fs::write(home.path(), "data").expect("written");
+            }
+            assert!(is_adopted(&config, engine), "{}", engine.name());
         }
     }
 

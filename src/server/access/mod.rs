@@ -187,10 +187,12 @@ impl Access {
             return Some(Principal::NOBODY);
         }
         let revision = now.auth.revision();
+        let named =
+            |name: &str| Principal::of(Bearer { user: name.into(), revision: None, stamp: None });
+        if let Some(user) = credentials.verified() {
+            return Some(named(user));
+        }
         let Some(token) = credentials.token() else {
-            let named = |name: &str| {
-                Principal::of(Bearer { user: name.into(), revision: None, stamp: None })
-            };
             return Some(credentials.name().map_or(Principal::NOBODY, named));
         };
         let found = self.tokens.find(token).filter(|found| !found.is_revoked(&now.auth))?;

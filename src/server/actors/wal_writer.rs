@@ -224,7 +224,7 @@ impl Handler<Append> for WalWriter {
         self.guarded(|this| this.append(append));
         if !self.flush_due {
             self.flush_due = true;
-            // `Flush` runs once the mailbox is empty, so all queued appends share one sync.
+            // `Flush` runs behind the queued appends, up to 256 of them, so they share one sync.
             ctx.notify(Flush);
         }
     }

@@ -1,5 +1,7 @@
 //! The identity of a caller: the credentials that it presents, and the user that they authenticate.
 
+use std::sync::Arc;
+
 use http::{HeaderName, header};
 use quorate_core::auth::AuthStore;
 use quorate_core::auth::access::Caller;
@@ -18,6 +20,11 @@ pub struct ClientCert {
     pub common_name: Option<String>,
 }
 
+/// A request extension of a call that the member makes to itself, for a user whose login it has
+/// checked before. The call gets this user's current permissions, whatever has become of the token.
+#[derive(Clone, Debug)]
+pub struct VerifiedUser(pub Arc<str>);
+
 /// The metadata key that marks a call from the JSON gateway. The certificate of such a call is the
 /// gateway's, not the user's.
 pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
@@ -31,6 +38,8 @@ pub struct Credentials<T> {
     token: Option<T>,
     /// The name in the client's certificate; empty if the certificate has no name.
     name: Option<T>,
+    /// See [`VerifiedUser`].
+    verified: Option<T>,
 }
 
 impl<'a> Credentials<&'a str> {
@@ -47,14 +56,15 @@ impl<'a> Credentials<&'a str> {
         // A certificate without a name is still a credential. As in etcd, such a caller is refused
         // for a missing permission, and not for a missing user name.
         let name = cert.map(|cert| cert.common_name.as_deref().unwrap_or_default());
-        Credentials { token, name }
+        let verified = extensions.get().map(|VerifiedUser(user)| &**user);
+        Credentials { token, name, verified }
     }
 
     /// Returns the credentials of a call that another member has forwarded, with the client's token
     /// if there was one.
     pub fn handed_on(token: Option<&'a str>) -> Self {
         let token = token.map(|token| token.strip_prefix("Bearer ").unwrap_or(token));
-        Credentials { token, name: None }
+        Credentials { token, name: None, verified: None }
     }
 
     /// The token that the call presents, valid or not.
@@ -67,16 +77,28 @@ impl<'a> Credentials<&'a str> {
         self.name
     }
 
+    /// The user whose login needs no further check.
+    pub fn verified(&self) -> Option<&'a str> {
+        self.verified
+    }
+
     /// A copy for a stream, which needs the credentials for each of its requests.
     pub fn to_owned(self) -> Credentials<String> {
-        Credentials { token: self.token.map(Into::into), name: self.name.map(Into::into) }
+        let [token, name, verified] =
+            [self.token, self.name, self.verified].map(|text| text.map(Into::into));
+        Credentials { token, name, verified }
     }
 }
 
 impl Credentials<String> {
     /// The credentials for a single request.
     pub fn borrowed(&self) -> Credentials<&str> {
-        Credentials { token: self.token.as_deref(), name: self.name.as_deref() }
+        let Credentials { token, name, verified } = self;
+        Credentials {
+            token: token.as_deref(),
+            name: name.as_deref(),
+            verified: verified.as_deref(),
+        }
     }
 }
 

@@ -3,8 +3,8 @@
 //! `state.rs` reads the published state, `gate.rs` checks that a write has space, `admit.rs` and
 //! `propose.rs` submit requests to raft, `lease.rs` renews leases, `reconfig.rs` changes the
 //! membership, `watch.rs` opens watch streams, `limits.rs` enforces rate and storage limits,
-//! `defragment.rs` releases disk space, and `refusal.rs` refuses calls so that clients try other
-//! members.
+//! `defragment.rs` releases disk space, `refusal.rs` refuses calls so that clients try other
+//! members, and `quorum_wait.rs` knows whether a start waits for a quorum.
 
 mod admit;
 mod auto_defrag;
@@ -16,6 +16,7 @@ mod limits;
 mod peer_queries;
 mod probe;
 mod propose;
+pub mod quorum_wait;
 mod reconfig;
 mod refusal;
 mod state;
@@ -138,6 +139,8 @@ pub struct Member {
     exit: Exit,
     /// Becomes true when [`Member::stop`] is called.
     stopping: tokio::sync::watch::Sender<bool>,
+    /// See [`Member::awaits_quorum`].
+    awaits_quorum: tokio::sync::watch::Sender<bool>,
     /// The ID of the next watch stream.
     next_stream: AtomicU64,
     /// The total size of pending proposals.
@@ -166,6 +169,7 @@ impl Member {
             leader,
             exit,
             stopping: tokio::sync::watch::Sender::new(false),
+            awaits_quorum: tokio::sync::watch::Sender::new(false),
             transports,
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),

@@ -7,6 +7,7 @@ mod dump;
 mod page_checksums;
 mod paths;
 mod restore;
+mod restore_v2;
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};

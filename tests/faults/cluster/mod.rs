@@ -24,5 +24,6 @@ mod procedures;
 mod refuse;
 mod snapshot;
 mod space;
+mod survivor;
 pub mod takeover;
 mod transfer;

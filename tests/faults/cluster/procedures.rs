@@ -5,9 +5,11 @@ use std::process::Command;
 
 use serde_json::Value;
 
+use crate::kit::ctl::Running;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::manual::command;
 use crate::kit::peers;
-use crate::kit::process::copy_dir;
+use crate::kit::process::{BINARY, copy_dir, http};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
@@ -190,6 +192,11 @@ fn a_member_alone_founds_the_cluster_anew() {
         cluster.kill(2);
         let status = command(SECTION, "endpoint status", &[("--endpoints ...", "")]);
         assert!(run(&cluster, &status).unwrap().contains("RAFT INDEX"));
+        // So it does after a power cut.
+        cluster.terminate(0).await;
+        cluster.run(0);
+        let table = wait_for("its status", || async { run(&cluster, &status) }).await;
+        assert!(table.contains(&id(&cluster, 0).await) && table.contains("quorum"), "{table}");
         cluster.terminate(0).await;
         cluster.members[0].args = crate::kit::manual::forcing_flags();
         cluster.run(0);
@@ -209,7 +216,14 @@ fn a_learner_at_a_second_site_founds_the_cluster_anew() {
     needs::require!(Slow);
     rig::run(async {
         const SECTION: &str = "From a learner";
-        let mut cluster = three().await;
+        let mut cluster = three_of(Options::default().with(&["--enable-v2"])).await;
+        let v2 = |cluster: &Cluster, node: Node, method| {
+            let address = ([127, 0, 0, 1], cluster.members[node].client_port).into();
+            let answer = http(address, method, "/v2/keys/leader?value=a", &[]);
+            assert!(answer.status < 300, "{answer:?}");
+            answer.headers["x-etcd-index"].parse::<u64>().unwrap()
+        };
+        let index = v2(&cluster, 0, "PUT");
         let learner = cluster.place_joining(&[0, 1, 2]);
         let (name, url) =
             (cluster.members[learner].name.clone(), cluster.members[learner].peer_url.clone());
@@ -224,6 +238,16 @@ fn a_learner_at_a_second_site_founds_the_cluster_anew() {
             found.as_ref().is_ok_and(|it| *it == revision).then_some(()).ok_or(format!("{found:?}"))
         })
         .await;
+        // A learner serves no watch, so `ctl` moves on. It gives up if there is no other endpoint.
+        let watch = |nodes: &[Node]| {
+            let urls = Vec::from_iter(nodes.iter().map(|node| cluster.client_url(*node)));
+            let mut command = Command::new(BINARY);
+            command.args(["ctl", "watch", "kept", "--rev=1", "--endpoints", &urls.join(",")]);
+            command.args(ctl_timeouts()).env_clear();
+            Running::start(command)
+        };
+        assert_eq!(watch(&[learner, 0]).lines(3), ["PUT", "kept", "value"]);
+        assert!(watch(&[learner]).end().1.contains("not supported for learner"));
         (0..3).for_each(|node| cluster.kill(node));
         cluster.terminate(learner).await;
         let data = cluster.members[learner].data.display().to_string();
@@ -235,6 +259,7 @@ fn a_learner_at_a_second_site_founds_the_cluster_anew() {
         cluster.run(learner);
         cluster.wait_serving(learner).await;
         assert_eq!(cluster.client(learner).revision().await.unwrap(), revision + 1_000_000_000);
+        assert!(v2(&cluster, learner, "GET") >= index + 1_000_000_000);
         add_member(&mut cluster).await;
         all_hold_the_data(&cluster).await;
     });

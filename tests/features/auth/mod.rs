@@ -12,3 +12,4 @@ mod cluster;
 mod etcdctl;
 mod jwt;
 mod tokens;
+mod waiters;

@@ -343,6 +343,10 @@ fn wrong_inputs_do_not_pass() {
         enable_auth(&cluster.client_ports());
         let output = with_flags(&cluster, &quick, &[]).output();
         assert!(String::from_utf8_lossy(&output.stderr).contains("--user"), "{output:?}");
+        // Without settings, the damaged WAL is not read.
+        must(&cluster.client_ports(), &format!("{ROOT} user add plain:secret"));
+        let run = Rehearsal::start(&cluster, &[&at, "--user=plain:secret", "--hash"]);
+        assert_step(&run.report("incomplete"), "data", "not_made", "the role root");
     });
 }
 

@@ -10,13 +10,20 @@ fn outcome(answer: Answer) -> (bool, bool) {
 }
 
 #[test]
-fn a_setting_that_differs_in_prefix_case_or_separators_counts_with_a_warning() {
+fn a_setting_that_resembles_the_hold_counts_with_a_warning() {
     for name in [
         "ETCD_HOLD_CLUSTER_VERSION",
         "ETCD_EXPERIMENTAL_HOLD_CLUSTER_VERSION",
         "QUORATE_HOLD_CLUSTERVERSION",
         "quorate_hold_cluster_version",
         "HOLD_CLUSTER_VERSION",
+        "QUORATE_HOLD_VERSION",
+        "ETCD_HOLD_VERSION",
+        "QUORATE_CLUSTER_VERSION_HOLD",
+        "QUORATE_HOLD_CLUSTER_VERISON",
+        "QUORATE_HOLD_CLUSTER_VERSIONS",
+        "QUORATE_HOLD_CLUSER_VERSION",
+        "QUORATE_HOLT_CLUSTER_VERSION",
     ] {
         assert_eq!(outcome(load(&[], &[(name, "true")])), (true, true), "{name}");
         assert_eq!(outcome(load(&[], &[(name, "false")])), (false, true), "{name}");
@@ -24,7 +31,9 @@ fn a_setting_that_differs_in_prefix_case_or_separators_counts_with_a_warning() {
     for flag in ["--hold_cluster_version", "--experimental-hold-cluster-version=true"] {
         assert_eq!(outcome(load(&[flag], &[])), (true, true), "{flag}");
     }
-    for text in ["hold_cluster_version: true", "quorate: {holdClusterVersion: true}"] {
+    for text in
+        ["hold_cluster_version: true", "hold-version: true", "quorate: {holdClusterVersion: true}"]
+    {
         assert_eq!(outcome(file(text)), (true, true), "{text}");
     }
 }
@@ -32,5 +41,7 @@ fn a_setting_that_differs_in_prefix_case_or_separators_counts_with_a_warning() {
 #[test]
 fn the_right_spelling_has_no_warning_and_another_word_does_not_count() {
     assert_eq!(outcome(load(&[], &[("QUORATE_HOLD_CLUSTER_VERSION", "true")])), (true, false));
-    assert_eq!(outcome(load(&[], &[("NO_HOLD_CLUSTER_VERSION", "true")])), (false, false));
+    for name in ["NO_HOLD_CLUSTER_VERSION", "HOLD_VERSION", "HOLD", "ETCD_HOLDER_SERVICE_HOST"] {
+        assert_eq!(outcome(load(&[], &[(name, "true")])), (false, false), "{name}");
+    }
 }

@@ -4,7 +4,7 @@
 //! - out: `Append` and `SyncCommit` to the WAL writer, `Apply` to the applier, `Send` to the peer
 //!   network, `LeaderChanged` to the lease manager
 //!
-//! Handlers only queue work. Once the mailbox is empty, `drive` processes the queued work as one
+//! Handlers only queue work. After each run of messages, `drive` processes the queued work as one
 //! batch:
 //!
 //! 1. It proposes the queued writes (`proposals.rs`), and requests a read index for the queued
@@ -62,14 +62,16 @@ pub use messages::{
     SaveCommit, SnapshotDone, Step, StepSnapshot, TransferLeader, Unreachable, VersionLowered,
 };
 
-/// Triggers `drive`. Actix delivers it once the mailbox is empty.
+/// Triggers `drive`. Actix delivers it once the mailbox is empty, and at the latest after 256
+/// messages.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Drive;
 
 /// The mailbox's capacity. When it is full, the peer network stops reading from its streams.
 pub const MAILBOX: usize = 1024;
-/// After this many messages and proposals, the node is driven even if the mailbox is not empty.
+/// After this many messages and proposals, the node is driven without waiting for [`Drive`]. One
+/// message can carry many proposals.
 const DRIVE_AFTER: usize = 1024;
 
 #[derive(Clone, Copy, Debug)]
@@ -140,8 +142,8 @@ impl RaftActor {
         }
     }
 
-    /// Schedules `drive` for when the mailbox is empty, so that work is batched. After
-    /// `DRIVE_AFTER` units of work it drives immediately.
+    /// Schedules `drive` behind the queued messages, so that work is batched. After `DRIVE_AFTER`
+    /// units of work it drives immediately.
     fn drive_soon(&mut self, ctx: &mut Context<Self>) {
         self.work += 1;
         if self.work >= DRIVE_AFTER {

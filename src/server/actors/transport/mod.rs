@@ -57,7 +57,8 @@ pub struct Read(pub oneshot::Sender<Result<(), RequestError>>);
 #[rtype(result = "()")]
 pub struct Renew(pub LeaseId, pub oneshot::Sender<RenewResult>);
 
-/// Makes the actor send its batch. Actix delivers this message once the mailbox is empty.
+/// Makes the actor send its batch. Actix delivers this message once the mailbox is empty, and at
+/// the latest after 256 messages.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct Flush;

@@ -78,6 +78,8 @@ async fn leader(
 }
 
 enum ObserverState {
+    /// The first lookup has to be made, which also checks the login.
+    Begin,
     /// The leader has to be looked up, at the given revision or else at the latest.
     Look(Option<i64>),
     /// There is no leader. The queue is watched, and the next key to appear becomes the leader.
@@ -106,9 +108,14 @@ impl Observer {
                 return Ok(response);
             }
             self.at = match &mut self.at {
+                ObserverState::Begin => {
+                    let verified = self.caller.verified().await?;
+                    let first = std::mem::replace(&mut self.caller, verified);
+                    self.look(first, None).await?
+                }
                 ObserverState::Look(at) => {
                     let at = *at;
-                    self.look(at).await?
+                    self.look(self.caller.clone(), at).await?
                 }
                 ObserverState::Vacant(changes) => match changes.next().await? {
                     None => ObserverState::Look(None),
@@ -125,7 +132,7 @@ impl Observer {
         }
     }
 
-    async fn look(&mut self, at: Option<i64>) -> Result<ObserverState, Status> {
+    async fn look(&mut self, reader: Caller, at: Option<i64>) -> Result<ObserverState, Status> {
         let mut request = self.queue.head();
         if let Some(at) = at {
             // A serializable read is enough: a local watch reported this revision, so this member
@@ -133,7 +140,7 @@ impl Observer {
             request.revision = at;
             request.serializable = true;
         }
-        let reply = self.caller.retry(|| self.caller.range(request.clone())).await;
+        let reply = reader.retry(|| reader.range(request.clone())).await;
         let reply = match reply {
             Err(status) if at.is_some() && Kind::of(&status) == Some(Kind::Compacted) => {
                 return Ok(ObserverState::Look(None));
@@ -226,7 +233,7 @@ impl election_server::Election for Election {
         let observer = Observer {
             caller,
             queue: Queue::of(&request.name),
-            at: ObserverState::Look(None),
+            at: ObserverState::Begin,
             pending: VecDeque::new(),
             last_sent: (Bytes::new(), 0),
             ended: false,

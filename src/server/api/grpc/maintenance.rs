@@ -32,6 +32,7 @@ use crate::admission::labels_of;
 use crate::admission::memory_budget::Account;
 use crate::auth::identity::Principal;
 use crate::member::Member;
+use crate::member::quorum_wait::AWAITS_QUORUM;
 use crate::runtime::spawn::{blocking, task};
 use crate::status;
 
@@ -75,6 +76,7 @@ impl Maintenance {
         if leader.is_none() {
             errors.push("etcdserver: no leader".to_string());
         }
+        errors.extend(member.awaits_quorum().then(|| AWAITS_QUORUM.to_owned()));
         errors.extend(member.stall());
         errors.extend(now.alarms.list(None).into_iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();

@@ -21,6 +21,12 @@ use quorate_proto::etcdserverpb::AlarmType;
 
 use super::pages::{PageSource, Subject, query_values};
 use super::response::{PLAIN_TEXT, json_string, method_not_allowed, page, plain, text_error};
+use crate::member::quorum_wait::AWAITS_QUORUM;
+
+/// Marks a request on a client port of a member that waits for a quorum. That port serves no data
+/// yet, so no query makes `/health` or `/readyz` pass there.
+#[derive(Clone, Copy)]
+pub struct AwaitsQuorum;
 
 /// Returns the routes of the three endpoints, and of each individual check.
 pub(super) fn routes() -> Router<Subject> {
@@ -56,7 +62,11 @@ async fn health(State(subject): State<Subject>, request: Request) -> Response {
     let excluded = query_values(request.uri(), "exclude");
     let serializable = query_values(request.uri(), "serializable");
     let serializable = serializable.first().is_some_and(|v| v == "true");
-    match ill(&*subject.member, &excluded, serializable).await {
+    let reason = match request.extensions().get() {
+        Some(AwaitsQuorum) => Some(format!("RAFT NO LEADER:{AWAITS_QUORUM}")),
+        None => ill(&*subject.member, &excluded, serializable).await,
+    };
+    match reason {
         None => {
             subject.metrics.health_success.increment(1);
             page(StatusCode::OK, PLAIN_TEXT, "{\"health\":\"true\",\"reason\":\"\"}")
@@ -174,7 +184,10 @@ async fn probe_page(
         return method_not_allowed("GET");
     }
     let mut lines = String::new();
-    let mut healthy = true;
+    let mut healthy = probe == Probe::Livez || request.extensions().get::<AwaitsQuorum>().is_none();
+    if !healthy {
+        lines = format!("[-]quorum failed: {AWAITS_QUORUM}\n");
+    }
     for check in checks {
         let labels = [probe.name(), check.name()];
         let result = match check.run(&*member).await {
@@ -317,6 +330,21 @@ mod tests {
         let answer =
             get(Fake { local_error: Some("gone".into()), ..Fake::default() }, "/livez").await;
         assert_eq!((answer.status, answer.text()), (503, "[-]serializable_read failed: gone\n\n"));
+    }
+
+    #[tokio::test]
+    async fn a_member_that_waits_for_a_quorum_is_alive_and_by_no_query_ready() {
+        for (path, status) in [
+            ("/health?serializable=true", 503),
+            ("/readyz?exclude=linearizable_read&exclude=quorum", 503),
+            ("/readyz/serializable_read", 503),
+            ("/livez", 200),
+        ] {
+            let router = client_router(Arc::new(Fake::default()), leaked());
+            let answer = send(router, Request::get(path).extension(AwaitsQuorum)).await;
+            assert_eq!(answer.status, status, "{path}");
+            assert_eq!(answer.text().contains(AWAITS_QUORUM), status == 503, "{path}");
+        }
     }
 
     #[tokio::test]

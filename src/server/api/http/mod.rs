@@ -9,3 +9,5 @@ pub mod response;
 pub mod rules;
 #[cfg(test)]
 pub(super) mod test_support;
+
+pub(super) use self::health::AwaitsQuorum;

@@ -9,15 +9,6 @@ use super::pages::{PageSource, ReadFuture};
 use crate::member::Member;
 use crate::status;
 
-/// Completes once this member has had no leader for two election timeouts. A quorum would have
-/// elected one by then, so a linearizable read would wait in vain.
-async fn stays_without_leader(member: &Member) {
-    let election = member.limits().election;
-    while member.leaderless_for().is_none_or(|time| time < 2 * election) {
-        tokio::time::sleep(election / 10).await;
-    }
-}
-
 /// Implements [`PageSource`] for a running member.
 pub struct HttpMember(pub Arc<Member>);
 
@@ -62,7 +53,7 @@ impl PageSource for HttpMember {
                 let refused = tokio::select! {
                     biased;
                     round = member.read_index() => round.err().map(tonic::Status::from),
-                    () = stays_without_leader(&member) => Some(status::no_leader()),
+                    () = member.stays_without_leader() => Some(status::no_leader()),
                 };
                 if let Some(status) = refused {
                     return Err(status.message().to_string());

@@ -18,6 +18,7 @@ use quorate_net::write_coalescing::{FlushHandle, coalesce_writes};
 use tokio::sync::watch;
 
 use super::dispatch::Dispatcher;
+use super::quorum_wait::QuorumWait;
 use super::{ListenerServices, Options};
 use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
@@ -39,7 +40,8 @@ const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for completing the headers of an HTTP/2 request. Well-behaved clients send them in
 /// one piece, and incomplete headers take memory.
 const HTTP2_HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The grace period for the open calls of a connection that is closed to make room for another.
+/// The grace period for the open calls of a connection that is closed to make room for another,
+/// or to send its client elsewhere.
 const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a connection's requests on the thread that the connection belongs to.
@@ -158,21 +160,22 @@ fn end_is_due(
     }
 }
 
-/// Serves a connection until it closes, reaches its maximum age, has to make room for another, or
-/// `stop` is set.
-pub async fn serve(
+/// Serves a connection until it closes, reaches its maximum age, has to make room for another, is
+/// dismissed, or `stop` is set.
+pub(super) async fn serve(
     opened: AcceptedConnection,
     served: ListenerServices,
     account: Arc<Account>,
     kept: ConnectionScoped,
+    quorum_wait: Option<QuorumWait>,
     options: Options,
     mut stop: watch::Receiver<bool>,
 ) {
     let tls = opened.is_tls();
     let builder = http_builder(&served, &options, tls);
     let rules = rules(&served, &options, tls);
-    let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept);
-    let service = service_fn(move |request| dispatcher.clone().dispatch(request));
+    let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept, quorum_wait);
+    let service = service_fn(|request| dispatcher.clone().dispatch(request));
     let (stream, flush_handle) = coalesce_writes(opened.stream);
     let stream = ReceiveWindow::new(stream, STREAM_WINDOW, WindowMemory::new(&account));
     let stream =
@@ -183,6 +186,7 @@ pub async fn serve(
         // Poll hyper first, or a shutdown could drop a request that has started to arrive.
         biased;
         ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
+        () = dispatcher.dismissed() => Some(Some(CAPACITY_GRACE)),
         time_left = end_is_due(&options, &account, &mut stop) => time_left,
     };
     let Some(time_left) = time_left else { return };

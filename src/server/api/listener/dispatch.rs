@@ -12,7 +12,6 @@
 //! The audit log needs the keys and the result. So its records are made later: in `run_unary` and
 //! `open_stream`, and in `v2/audit.rs` and `http/audit.rs`.
 
-use std::convert::Infallible;
 use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -23,13 +22,16 @@ use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version, head
 use http_body_util::Either;
 use hyper::body::Incoming;
 use quorate_net::drain_body::DrainOnDrop;
+use tokio::sync::Notify;
 use tower::Service as _;
 
 use super::ListenerServices;
+use super::quorum_wait::{QuorumWait, Treatment, unanswered};
 use crate::admission::label_connection;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body;
 use crate::api::grpc::unary::GrpcBody;
+use crate::api::http::AwaitsQuorum;
 use crate::socket::{AcceptedConnection, ConnectionScoped, OverTls};
 use crate::status;
 
@@ -38,10 +40,10 @@ type Body = Either<
     metered_body::MeteredResponse<axum::body::Body>,
 >;
 /// Boxed, so that a long-lived stream does not keep the memory that was needed to start it.
-type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
+type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, h2::Error>>;
 
 /// Hands the requests of a connection to the services of its port.
-pub struct Dispatcher {
+pub(super) struct Dispatcher {
     served: ListenerServices,
     account: Arc<Account>,
     tls: bool,
@@ -50,6 +52,8 @@ pub struct Dispatcher {
     extensions: Extensions,
     /// Attached to upgrade requests, so that a WebSocket keeps the connection's resources alive.
     kept: ConnectionScoped,
+    quorum_wait: Option<QuorumWait>,
+    dismissal: Notify,
 }
 
 impl Dispatcher {
@@ -58,6 +62,7 @@ impl Dispatcher {
         opened: &AcceptedConnection,
         account: Arc<Account>,
         kept: ConnectionScoped,
+        quorum_wait: Option<QuorumWait>,
     ) -> Rc<Self> {
         let (mut extensions, tls) = (Extensions::new(), opened.is_tls());
         label_connection(&account, opened.client.as_ref(), opened.common_name.as_deref());
@@ -68,7 +73,13 @@ impl Dispatcher {
         if tls {
             extensions.insert(OverTls);
         }
-        Rc::new(Dispatcher { served, account, tls, extensions, kept })
+        let dismissal = Notify::new();
+        Rc::new(Dispatcher { served, account, tls, extensions, kept, quorum_wait, dismissal })
+    }
+
+    /// Completes when the connection has to close, so that its client uses another endpoint.
+    pub async fn dismissed(&self) {
+        self.dismissal.notified().await;
     }
 
     /// Admits a request, charges it to its connection, and calls its service. The body has not been
@@ -77,6 +88,21 @@ impl Dispatcher {
         let account = self.account.clone();
         let for_grpc = self.is_for_grpc(&request);
         let version = request.version();
+        let mut held = None;
+        if let Some(wait) = self.quorum_wait.as_ref().filter(|wait| wait.lasts()) {
+            match Treatment::of(&request, for_grpc) {
+                Treatment::Serve => _ = request.extensions_mut().insert(AwaitsQuorum),
+                Treatment::Hold => held = Some(wait.clone()),
+                Treatment::SendOn => {
+                    self.dismissal.notify_one();
+                    return self.refuse(version, status::no_connection().into_http());
+                }
+                Treatment::Reset => {
+                    self.dismissal.notify_one();
+                    return Box::pin(ready(Err(unanswered())));
+                }
+            }
+        }
         let headers = metered_body::header_bytes(request.headers());
         let has_room = headers.is_none() || !account.is_overdrawn();
         let Some(call) = account.call().filter(|_| has_room) else {
@@ -110,7 +136,10 @@ impl Dispatcher {
                 let request = request.map(|body| DrainOnDrop::new(body, waits));
                 let mut router = router.clone();
                 Box::pin(async move {
-                    let response = router.call(request).await?;
+                    if let Some(wait) = held {
+                        wait.hold().await?;
+                    }
+                    let Ok(response) = router.call(request).await;
                     drop(headers);
                     Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
                         .map(Either::Right))

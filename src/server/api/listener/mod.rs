@@ -2,7 +2,8 @@
 //! first bytes determine its protocol.
 //!
 //! `bind.rs` binds sockets, `connection.rs` runs hyper on a connection, `dispatch.rs` is the entry
-//! point of every request, `services.rs` finds the service of a gRPC request.
+//! point of every request, `services.rs` finds the service of a gRPC request. `quorum_wait.rs`
+//! restricts the port while the member is not ready.
 //!
 //! Connections are accepted on a single thread and assigned round-robin to the transport threads.
 //! Each transport thread is a single-threaded runtime that keeps its connections until they close,
@@ -17,6 +18,7 @@
 mod bind;
 mod connection;
 mod dispatch;
+mod quorum_wait;
 mod services;
 
 use std::io;
@@ -32,11 +34,13 @@ use tokio::sync::{Notify, watch};
 
 pub use self::bind::{BindError, BoundSocket, bind};
 pub(super) use self::connection::LocalExecutor;
+use self::quorum_wait::QuorumWait;
 pub use self::services::Services;
 use quorate_core::admission::MemoryPlan;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::admission::memory_budget::{self, Account, Budget};
+use crate::member::Member;
 use crate::runtime::spawn::task;
 use crate::scheduler::Scheduler;
 use crate::socket::{AcceptedConnection, ConnectionScoped, DetachedSocket, Security};
@@ -102,6 +106,7 @@ pub struct Workers {
     connections_max: usize,
     budget: Arc<Budget>,
     bulk: Option<Bulk>,
+    quorum_wait: Option<QuorumWait>,
 }
 
 /// A thread for the connections that begin with one of some requests.
@@ -135,6 +140,7 @@ impl Workers {
                 Metrics::global(),
             ),
             bulk: None,
+            quorum_wait: None,
         }
     }
 
@@ -145,6 +151,11 @@ impl Workers {
         requests: &'static [&'static str],
     ) -> Self {
         Workers { bulk: Some(Bulk { thread, requests }), ..self }
+    }
+
+    /// Serves only the status of `member`, for as long as it waits for a quorum.
+    pub fn during_quorum_wait(self, member: Arc<Member>) -> Self {
+        Workers { quorum_wait: Some(QuorumWait(member)), ..self }
     }
 
     /// Makes the connections share the memory budget of a member's `scheduler`.
@@ -187,6 +198,7 @@ impl Workers {
         let account = self.budget.open(socket.addresses(), options.receive_max.saturating_mul(2));
         let thread = self.next.fetch_add(1, Ordering::Relaxed) % self.threads.len();
         let (bulk, silence) = (self.bulk.clone(), options.handshake_timeout());
+        let wait = self.quorum_wait.clone().filter(QuorumWait::lasts);
         self.threads[thread].spawn(async move {
             // A local task may hold values that are not `Send`.
             task(async move {
@@ -199,6 +211,9 @@ impl Workers {
                 // then freed afterwards.
                 let opening = Box::pin(async {
                     let mut opened = security.open(socket, remote, silence).await?;
+                    if let Some(wait) = wait.as_ref().filter(|_| served.grpc.is_some()) {
+                        wait.delay_handshake(&mut opened, silence).await?;
+                    }
                     let Some(bulk) = bulk else { return Some((opened, None)) };
                     let thread = bulk.takes(&mut opened, silence).await?.then_some(bulk.thread);
                     Some((opened, thread))
@@ -210,11 +225,12 @@ impl Workers {
                 };
                 let kept = ConnectionScoped(held.clone());
                 let Some(thread) = thread else {
-                    return connection::serve(opened, served, account, kept, options, stop).await;
+                    return connection::serve(opened, served, account, kept, wait, options, stop)
+                        .await;
                 };
                 thread.spawn_fn(move || match opened.stream.move_here() {
                     Ok(()) => {
-                        task(connection::serve(opened, served, account, kept, options, stop));
+                        task(connection::serve(opened, served, account, kept, wait, options, stop));
                     }
                     Err(error) => tracing::debug!(%error, "lost a connection at once"),
                 });

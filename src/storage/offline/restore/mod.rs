@@ -14,6 +14,7 @@
 //! Another thread drives the writeback of the copy.
 
 mod staging;
+mod v2_state;
 mod wal_dir;
 
 use std::collections::BTreeMap;
@@ -54,8 +55,8 @@ pub struct Plan {
     pub data_dir: PathBuf,
     /// The directory of the WAL, if it is not to be in the data directory.
     pub wal_dir: Option<PathBuf>,
-    /// The amount to add to the revision, or 0 to leave it unchanged. All revisions up to the new
-    /// one are marked as compacted.
+    /// The amount to add to the revision and to the v2 index, or 0 to leave them unchanged. All
+    /// revisions up to the new one are marked as compacted.
     pub bump_revision: u64,
     pub engine: &'static BuiltIn,
     pub options: Options,
@@ -124,7 +125,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     let rewritten = while_checked(source.path(), verify, job, |job| {
         staging.rewrite(&rows(plan, &source, &work, job)?, plan.bump_revision, job)
     })?;
-    staging.finish(rewritten, None, job)
+    staging.finish(rewritten, v2_state::carry_over(plan, &source, job)?, job)
 }
 
 /// Whether the backup's SHA-256 must be verified.

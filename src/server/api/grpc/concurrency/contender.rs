@@ -119,11 +119,12 @@ pub struct Contender {
 }
 
 impl Contender {
-    /// Creates the lease's key in `queue`, unless it exists.
+    /// Creates the lease's key in `queue`, unless it exists. `verified` makes all later requests.
     pub async fn enter(
-        caller: Caller,
+        caller: &Caller,
+        verified: Caller,
         queue: Queue,
-        lease: Lease,
+        mut lease: Lease,
         value: Bytes,
     ) -> Result<Attempt, Status> {
         let key = queue.key(lease.id);
@@ -140,8 +141,9 @@ impl Contender {
             })
             .await?;
         let at = revision(&reply.header);
+        lease.caller = verified.clone();
         let mut contender = Contender {
-            caller,
+            caller: verified,
             queue,
             key,
             created: at,
@@ -233,6 +235,7 @@ impl Contender {
             };
             match first_of(reply.responses.first())? {
                 None if own.mod_revision == self.claimed => {
+                    self.caller.retry(|| self.caller.check_write(&self.key)).await?;
                     return Ok(WaitOutcome::Head(reply.header));
                 }
                 None => {

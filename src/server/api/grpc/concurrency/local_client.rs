@@ -8,6 +8,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
+use quorate_core::auth::ROOT;
+use quorate_core::auth::access::AccessRequest;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -20,6 +22,7 @@ use super::queue::{Queue, created_at, op};
 use crate::access::Access;
 use crate::actors::watch::cancel_reason;
 use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
+use crate::auth::identity::VerifiedUser;
 use crate::runtime::spawn::task;
 use crate::status::{self, Kind};
 
@@ -32,11 +35,13 @@ const READ_RETRY_DELAY: Duration = Duration::from_millis(25);
 const CLEANUP_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Converts the error of an inner call for the client of a lock or an election. As in etcd, the
-/// error keeps its text, but its code becomes `Unknown`.
+/// error keeps its text, but its code becomes `Unknown`. An invalid token keeps its code too,
+/// because clients log in again on that code.
 pub fn to_unknown_status(status: Status) -> Status {
     match Kind::of(&status) {
         // Keep the status of a denied watcher unchanged, because its text already names a code.
         Some(Kind::Denied) if status.code() == Code::FailedPrecondition => status,
+        _ if status.code() == Code::Unauthenticated => status,
         Some(kind) => kind.status(Code::Unknown, status.message()),
         // The watch hub is in a lower layer than `Kind`, so its denial has only the code.
         None if status.code() == Code::PermissionDenied => {
@@ -73,6 +78,34 @@ impl Caller {
         let mut extensions = origin.extensions.clone();
         extensions.insert(InternalCall);
         Caller { access: access.clone(), identity: Arc::new((metadata, extensions)) }
+    }
+
+    /// Checks the token, and returns a caller for the same user that no longer needs it. The first
+    /// request has to use `self` nevertheless, so that a token of an old auth revision is refused.
+    pub async fn verified(&self) -> Result<Caller, Status> {
+        let principal = self.access.principal(self.origin().credentials()).await?;
+        Ok(principal.user().map_or_else(|| self.clone(), |user| self.acting_as(user)))
+    }
+
+    fn acting_as(&self, user: &str) -> Caller {
+        let (metadata, mut extensions) = (*self.identity).clone();
+        extensions.insert(VerifiedUser(user.into()));
+        Caller { access: self.access.clone(), identity: Arc::new((metadata, extensions)) }
+    }
+
+    /// Like [`is_transient`]. A verified user also gets past a concurrent change of users or roles,
+    /// because its next request has the new auth revision.
+    fn may_retry(&self, status: &Status) -> bool {
+        is_transient(status)
+            || self.origin().credentials().verified().is_some()
+                && status.message() == status::auth_old_revision().message()
+    }
+
+    /// Checks that the user may still write `key`, and so could give it up again.
+    pub async fn check_write(&self, key: &Bytes) -> Result<(), Status> {
+        let principal = self.access.principal(self.origin().credentials()).await?;
+        let put = pb::PutRequest { key: key.clone(), ..Default::default() };
+        self.access.permit(&principal, AccessRequest::Put(&put))
     }
 
     /// Returns this member's response header for `revision`.
@@ -132,7 +165,7 @@ impl Caller {
     {
         loop {
             match read().await {
-                Err(status) if is_transient(&status) => {}
+                Err(status) if self.may_retry(&status) => {}
                 answer => return answer,
             }
             tokio::select! {
@@ -196,13 +229,14 @@ impl Caller {
         lease: i64,
         value: Option<Bytes>,
     ) -> Result<Entry, Status> {
+        let verified = self.verified().await?;
         loop {
-            let caller = self.clone();
+            let (caller, verified) = (self.clone(), verified.clone());
             let queue = queue.clone();
             let first_value = value.clone().unwrap_or_default();
             let entering = async move {
                 let lease = caller.lease(lease).await?;
-                Contender::enter(caller, queue, lease, first_value).await
+                Contender::enter(&caller, verified, queue, lease, first_value).await
             };
             let found = match PendingEnqueue(Some(Box::pin(entering))).await? {
                 Attempt::Created(entry) => return Ok(entry),
@@ -264,6 +298,8 @@ impl Caller {
     /// Retries `undo` in the background until it succeeds or fails permanently. A permanent failure
     /// is logged with the message `what`. There is no time limit, even without a leader, because a
     /// leftover key blocks its queue for as long as its lease is renewed.
+    ///
+    /// If the user is refused, root takes over. So `undo` may only remove what this call has made.
     pub fn in_background<F>(
         &self,
         what: &'static str,
@@ -277,10 +313,14 @@ impl Caller {
         if self.access.member.is_stopping() {
             return;
         }
-        let caller = self.clone();
+        let (mut caller, mut is_root) = (self.clone(), false);
         task(async move {
             while let Err(status) = undo(caller.clone()).await {
-                if !is_transient(&status) {
+                if !caller.may_retry(&status) {
+                    if Kind::of(&status) == Some(Kind::Denied) && !is_root {
+                        (caller, is_root) = (caller.acting_as(ROOT), true);
+                        continue;
+                    }
                     let key = key.escape_ascii();
                     return tracing::warn!(%key, error = status.message(), "{what}");
                 }
@@ -387,6 +427,7 @@ mod tests {
         assert_eq!((lost.code(), lost.message()), (Code::Unknown, text));
         let late = to_unknown_status(status::deadline_exceeded());
         assert_eq!(late.code(), Code::DeadlineExceeded);
+        assert_eq!(to_unknown_status(status::invalid_auth_token()).code(), Code::Unauthenticated);
     }
 
     fn changes(responses: Vec<Result<pb::WatchResponse, Status>>) -> Changes {
