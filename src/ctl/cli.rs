@@ -198,8 +198,11 @@ pub enum Command {
     /// Check whether members can be stopped without losing quorum
     ///
     /// Observes an etcd or Quorate cluster for the --stable-for period. The exit code is 0 if the
-    /// remaining sound voters form a quorum, no member's data differs, and all running members
-    /// are connected to each other. Otherwise it is 1.
+    /// remaining sound voters form a quorum, no member's data differs, all running members are
+    /// connected to each other, none knows that it would not start again, and no other maintenance
+    /// holds the lock. Otherwise it is 1.
+    ///
+    /// Only with --lock can nobody else get a yes at the same time.
     #[command(override_usage = "ok-to-stop [flags] <member name or id>...")]
     OkToStop(OkToStopArgs),
     /// Save, inspect and restore backups

@@ -117,11 +117,6 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
             return match error.kind() {
                 ErrorKind::MissingSubcommand
                 | ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand => explain(),
-                // As in etcdctl, an unknown subcommand prints the help and exits with success.
-                ErrorKind::InvalidSubcommand if path.len() > 1 => {
-                    report(&parser::explain(&error, &name));
-                    explain()
-                }
                 _ => Err(parser::explain(&error, &name)),
             };
         }

@@ -7,6 +7,8 @@ use http::{HeaderValue, Method};
 use parking_lot::Mutex;
 use quorate_client::{Client, Connection, Dialer, Endpoint, Options, TlsError, v2};
 
+use crate::traffic::Traffic;
+
 const CLIENTS_MAX: usize = 64;
 /// A client is replaced at this age, so that a renewed certificate of its server is seen.
 const AGE_MAX: Duration = Duration::from_secs(300);
@@ -51,6 +53,7 @@ pub struct Connections {
     /// Additional URLs, each of which serves some member's metrics.
     metrics_urls: Vec<Endpoint>,
     learner_token: Mutex<Option<(Instant, HeaderValue)>>,
+    pub(crate) traffic: Mutex<Traffic>,
 }
 
 struct Kept {
@@ -77,6 +80,7 @@ impl Connections {
             kept: Mutex::default(),
             metrics_urls: Vec::new(),
             learner_token: Mutex::default(),
+            traffic: Mutex::default(),
         })
     }
 

@@ -13,7 +13,7 @@ use crate::access::Access;
 use crate::connections::Server;
 use crate::error::{Code, Error};
 pub use crate::problems::{Problem, Severity};
-use crate::problems::{critical, warning};
+use crate::problems::{critical, of_limits, warning};
 use crate::roster::{Listed, Roster};
 use crate::trends::FSYNCS_MIN;
 use crate::verdict::{Claim, Health, Verdict, no_quorum};
@@ -114,6 +114,7 @@ pub(crate) async fn examine(mut access: Access, checks: Checks) -> Report {
     report.add_backup(&cluster);
     report.add_way_back(&cluster);
     report.add_risks(&cluster);
+    report.notes.extend(of_limits(&cluster).1);
     access.patience = checks.timeout;
     let mut unequal_hashes = None;
     if checks.hash {
@@ -143,7 +144,9 @@ pub(crate) async fn examine(mut access: Access, checks: Checks) -> Report {
 /// `/metrics` needs no login.
 async fn without_members(access: &Access, error: Error) -> Report {
     let (voters, learners) = tokio::join!(leader::commit_indexes(access), leader::learners(access));
-    let problem = if voters.is_empty() && !learners.is_empty() {
+    let problem = if error.is_from_proxy {
+        warning(&error.message, error.hint.clone().unwrap_or_default())
+    } else if voters.is_empty() && !learners.is_empty() {
         critical(
             format!("Only a learner answers: {}", learners.join(", ")),
             "Add a voter to --endpoints. If all voters are lost for good, stop the learner, and \

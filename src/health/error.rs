@@ -35,6 +35,8 @@ pub struct Error {
     pub status: StatusCode,
     #[serde(skip)]
     server_error: Option<ServerError>,
+    #[serde(skip)]
+    pub(crate) is_from_proxy: bool,
 }
 
 /// Substrings of Go's TLS handshake errors, each with a hint.
@@ -80,7 +82,15 @@ impl Error {
             Code::Unavailable => StatusCode::SERVICE_UNAVAILABLE,
             Code::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
-        Error { code, message: message.to_string(), hint: None, status, server_error: None }
+        let message = message.to_string();
+        Error { code, message, hint: None, status, server_error: None, is_from_proxy: false }
+    }
+
+    /// Creates the error for an endpoint that lists proxies in place of the members.
+    pub(crate) fn proxy(endpoint: impl Display) -> Self {
+        let message = format!("{endpoint} is a gRPC proxy, which hides the members");
+        let error = Error::new(Code::Unsupported, message);
+        Error { is_from_proxy: true, ..error.hint("Give the members' own URLs in --endpoints.") }
     }
 
     pub fn invalid(message: impl Display) -> Self {

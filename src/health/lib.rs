@@ -20,6 +20,7 @@ mod survey;
 mod target;
 #[cfg(test)]
 mod test_support;
+mod traffic;
 mod trends;
 pub mod verdict;
 
@@ -61,6 +62,9 @@ pub struct Cluster {
     /// Whether the members were asked to probe their disks.
     #[serde(skip)]
     is_probed: bool,
+    /// Whether later surveys could correct a gauge of etcd: see `traffic.rs`.
+    #[serde(skip)]
+    is_undecided: bool,
 }
 
 #[derive(PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]

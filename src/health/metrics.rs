@@ -1,12 +1,13 @@
 //! Extracts the metrics that the console uses from a member's `/metrics`. No other metrics are
 //! exposed to the user.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::Serialize;
 
 use crate::Id;
 use crate::exposition::Page;
+use crate::traffic;
 
 const COUNTERS: [(&str, &str); 11] = [
     ("puts", "etcd_mvcc_put_total"),
@@ -66,6 +67,7 @@ pub(super) struct Signs {
     pub member: Option<Id>,
     /// The peers that the member is connected to.
     pub connected: Vec<Id>,
+    pub traffic: Option<traffic::Sample>,
     /// Whether the last test handshake with each peer succeeded. etcd and release 0.4.0 do not
     /// report this.
     pub reconnectable: BTreeMap<Id, bool>,
@@ -102,6 +104,8 @@ pub(super) struct Signs {
     pub holds_version: bool,
     pub has_v2_keys: bool,
     pub would_found_alone: bool,
+    /// Whether it was started with `--force-new-cluster`.
+    pub is_forced: bool,
     pub has_backup_rival: bool,
     pub limits: Limits,
     pub transfers: Vec<Transfer>,
@@ -140,6 +144,9 @@ pub(super) struct Limits {
     pub used: BTreeMap<(String, String), f64>,
     /// The Unix time of the last refusal of each rule.
     pub last_refusals: BTreeMap<String, f64>,
+    /// The rules that only warn, and those that block. The metrics do not tell.
+    pub warning: BTreeSet<String>,
+    pub blocking: BTreeSet<String>,
 }
 
 impl Limits {
@@ -154,6 +161,7 @@ impl Limits {
             file_unusable: page.sum("quorate_limit_file_unusable") == Some(1.0),
             used: used.collect(),
             last_refusals: refusals.collect(),
+            ..Limits::default()
         }
     }
 }
@@ -322,6 +330,7 @@ impl Metrics {
                 connected: labels("etcd_network_active_peers", "Remote")
                     .filter_map(Id::parse)
                     .collect(),
+                traffic: Some(traffic::Sample::read(&page)),
                 reconnectable: reconnectable.collect(),
                 invalid: invalid.collect(),
                 ca_expiry: first_expiry("quorate_tls_ca_expiry_timestamp_seconds"),
@@ -354,6 +363,7 @@ impl Metrics {
                 limits: Limits::read(&page),
                 transfers: Transfer::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
+                is_forced: is_set("quorate_started_with_force_new_cluster"),
                 would_found_alone: is_set("quorate_would_found_alone"),
             },
         }

@@ -78,12 +78,19 @@ pub(super) fn compact_once(problems: &mut [Problem]) {
 pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
     let mut found = Vec::from_iter(of_backup(cluster).into_iter().chain(of_versions(cluster)));
     found.extend(trends::of(cluster));
-    of_limits(cluster, &mut found);
+    found.extend(of_limits(cluster).0);
     for member in &cluster.members {
         let Some(metrics) = &member.metrics else { continue };
         let (name, now, mut own) = (member.called(), cluster.time as f64 / 1000.0, Vec::new());
         of_metrics(&name, metrics, now, &mut own);
         of_certificates(&name, metrics, now, &mut own);
+        if metrics.signs.is_forced && cluster.members.len() > 1 {
+            own.push(warning(
+                format!("{name} still runs with --force-new-cluster"),
+                "Its next start ignores the flag, because the cluster has grown, and so would a \
+                 second recovery. Remove the flag, and restart the member.",
+            ));
+        }
         found.extend(own.into_iter().map(|problem| problem.of(member)));
     }
     found
@@ -102,39 +109,47 @@ fn of_versions(cluster: &Cluster) -> Option<Problem> {
     })
 }
 
-fn of_limits(cluster: &Cluster, found: &mut Vec<Problem>) {
+/// Returns the problems, and notes on the rules that only do what they are for: those that warn,
+/// and those that block.
+pub(super) fn of_limits(cluster: &Cluster) -> (Vec<Problem>, Vec<String>) {
     let mut by_digest = BTreeMap::<u32, Vec<String>>::new();
     let (mut fullest, mut refusing) = (BTreeMap::<_, f64>::new(), BTreeSet::new());
+    let since = cluster.time as f64 / 1000.0 - REFUSAL_RECENT_SECONDS;
     for member in &cluster.members {
         let Some(own) = member.metrics.as_ref().map(|it| &it.signs.limits) else { continue };
         by_digest.entry(own.digest).or_default().push(member.called());
-        for (limit, used) in own.used.iter().filter(|(_, used)| **used >= LIMIT_SHARE) {
-            let most = fullest.entry(limit).or_default();
+        for ((rule, limit), used) in own.used.iter().filter(|(_, used)| **used >= LIMIT_SHARE) {
+            let most = fullest.entry((rule, limit, own.warning.contains(rule))).or_default();
             *most = most.max(*used);
         }
-        let since = cluster.time as f64 / 1000.0 - REFUSAL_RECENT_SECONDS;
-        refusing
-            .extend(own.last_refusals.iter().filter(|(_, at)| **at > since).map(|(rule, _)| rule));
-        if own.file_unusable {
-            let title = format!("{} cannot use its changed limits file", member.called());
-            let advice =
-                "Its earlier rules stay in force, but it would not start again. Correct the file.";
-            found.push(warning(title, advice).command("limit list").of(member));
-        }
+        let recent = own.last_refusals.iter().filter(|(_, at)| **at > since).map(|(rule, _)| rule);
+        let enforced = recent.filter(|rule| !own.warning.contains(*rule));
+        refusing.extend(enforced.map(|rule| (rule, own.blocking.contains(rule))));
     }
+    let (mut found, mut notes) = (Vec::new(), Vec::new());
     if let Some(title) = limits::difference(&by_digest) {
         let advice = "A client gets around a limit through a member that lacks it. Give all members \
                       the same --limits-file, and repeat `limit add` for a new one. etcd enforces none.";
         found.push(warning(title, advice).command("limit list"));
     }
-    let full = fullest.iter().map(|((rule, limit), used)| {
-        format!("The rule {rule} is at {:.0} % of its {limit}", (100.0 * used).floor())
-    });
-    let refused = refusing
-        .iter()
-        .map(|rule| format!("The rule {rule} has refused requests in the last 5 minutes"));
     let advice = "See which prefix or client it is. Stop that program or delete its keys, or else raise the limit.";
-    found.extend(full.chain(refused).map(|title| warning(title, advice).command("limit list")));
+    for ((rule, limit, only_warns), used) in fullest {
+        let title = format!("The rule {rule} is at {:.0} % of its {limit}", (100.0 * used).floor());
+        match only_warns {
+            true => notes.push(format!("{title}. It only warns, and refuses nothing.")),
+            false => found.push(warning(title, advice).command("limit list")),
+        }
+    }
+    for (rule, blocks) in refusing {
+        let title = format!("The rule {rule} has refused requests in the last 5 minutes");
+        match blocks {
+            true => notes.push(format!(
+                "{title}, because it is a block. Stop or repair that program before the block ends."
+            )),
+            false => found.push(warning(title, advice).command("limit list")),
+        }
+    }
+    (found, notes)
 }
 
 fn of_backup(cluster: &Cluster) -> Option<Problem> {
@@ -318,6 +333,7 @@ mod tests {
                 "quorate_backup_rival_histories 1",
                 "Another cluster with the same past ships to this backup",
             ),
+            ("quorate_started_with_force_new_cluster 1", "m1 still runs with --force-new-cluster"),
             ("quorate_tls_files_unusable 1", "m1 cannot read a changed TLS file"),
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),
             (&format!("{expiry} 1000100"), &format!("{certificate} expires within a day")),
@@ -386,6 +402,23 @@ mod tests {
         ] {
             assert_eq!(titles(metrics, |_| ()), [title]);
         }
+    }
+
+    #[test]
+    fn a_rule_that_only_warns_or_blocks_is_a_note() {
+        let mut cluster = sound(
+            3,
+            &format!(
+                "quorate_limit_used_ratio{{limit=\"max-keys\",rule=\"trial\"}} 2\n\
+                 quorate_limit_last_refusal_timestamp_seconds{{rule=\"flood\"}} {NOW}"
+            ),
+        );
+        let counts = |cluster: &Cluster| (of_limits(cluster).0.len(), of_limits(cluster).1.len());
+        assert_eq!(counts(&cluster), (2, 0));
+        let limits = &mut cluster.members[0].metrics.as_mut().unwrap().signs.limits;
+        limits.warning.insert("trial".to_owned());
+        limits.blocking.insert("flood".to_owned());
+        assert_eq!(counts(&cluster), (0, 2));
     }
 
     #[test]

@@ -68,6 +68,10 @@ async fn identify(access: &Access, server: &Server) -> Result<Answer, Error> {
     // The request is not linearizable, so it works without a quorum.
     let request = pb::MemberListRequest::default();
     match in_time(access, server.client.call(methods::MEMBER_LIST, &request)).await {
+        // The gRPC proxies of etcd and Quorate list themselves, without IDs.
+        Ok(list) if !list.members.is_empty() && list.members.iter().all(|it| it.id == 0) => {
+            Err(Error::proxy(endpoint_of(server)))
+        }
         Ok(list) => {
             Ok(Answer { header: list.header.unwrap_or_default(), members: Ok(list.members) })
         }

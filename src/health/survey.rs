@@ -13,13 +13,16 @@ use tokio::time::{sleep, timeout};
 use crate::Id;
 use crate::access::{Access, Mode};
 use crate::connections::{MetricsPage, Server};
+use crate::doctor::GRACE;
 use crate::error::{Code, Error};
 use crate::metrics::Certificate;
 use crate::roster::{Listed, Roster, in_time, view_of};
-use crate::{Cluster, Member, Metrics, Progress, State, Status, View};
+use crate::traffic::Traffic;
+use crate::{Cluster, Member, Metrics, Progress, State, Status, View, limits};
 
 /// The pause before a survey is repeated.
 const SETTLE_PAUSE: Duration = Duration::from_millis(500);
+const MEASURING_MAX: Duration = Duration::from_secs(15);
 const LEARNER_POLL: Duration = Duration::from_millis(100);
 
 pub async fn overview(access: &Access) -> Result<Cluster, Error> {
@@ -27,14 +30,16 @@ pub async fn overview(access: &Access) -> Result<Cluster, Error> {
 }
 
 /// Repeats the survey for up to `grace` while members disagree. Members are not queried at the same
-/// instant, so an election or a restart briefly looks like a disagreement.
+/// instant, so an election or a restart briefly looks like a disagreement. A caller that
+/// grants the full [`GRACE`] also waits until a doubtful gauge of etcd is confirmed or corrected.
 pub async fn settled(access: &Access, grace: Duration) -> Result<(Roster, Cluster), Error> {
     let mut first_end = None;
     loop {
         let roster = Roster::read(access).await?;
         let cluster = survey(access, &roster).await;
         let waited = first_end.map_or(Duration::ZERO, |end: Instant| end.elapsed());
-        if !cluster.health.may_be_momentary() || waited >= grace {
+        let is_measuring = cluster.is_undecided && grace >= GRACE && waited < MEASURING_MAX;
+        if !is_measuring && (!cluster.health.may_be_momentary() || waited >= grace) {
             return Ok((roster, cluster));
         }
         first_end.get_or_insert_with(Instant::now);
@@ -50,7 +55,10 @@ async fn survey(access: &Access, roster: &Roster) -> Cluster {
     let learners = found.iter_mut().filter(|it| it.member.learner);
     join_all(learners.map(|learner| wait_for_learner(access, learner, committed))).await;
     let mut members = Vec::from_iter(found.into_iter().map(|it| it.member));
-    judge_by_peers(&mut members);
+    let is_undecided = match &access.peers {
+        Ok(peers) => judge_links(&mut members, &mut peers.connections.traffic.lock()),
+        Err(_) => judge_links(&mut members, &mut Traffic::default()),
+    };
     let mut cluster = Cluster {
         id: Id(roster.cluster),
         time: SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_millis() as u64,
@@ -65,6 +73,7 @@ async fn survey(access: &Access, roster: &Roster) -> Cluster {
         is_probed: access.peers.as_ref().is_ok_and(|peers| {
             peers.connections.dialer().options().headers.contains_key(PROBE_DISKS)
         }),
+        is_undecided,
     };
     cluster.judge();
     cluster
@@ -324,12 +333,28 @@ async fn scrape(access: &Access, server: &Server, id: Id) -> Result<Metrics, NoM
         let (side, r#use) = ("client".to_owned(), "server".to_owned());
         metrics.certificates.push(Certificate { side, r#use, expires: expires as f64 });
     }
+    // If this call fails, each rule counts as an ordinary one.
+    if metrics.signs.limits.digest != 0 {
+        let call = server.client.call(methods::LIST_LIMITS, &quoratepb::ListLimitsRequest {});
+        if let Ok(reply) = in_time(access, call).await {
+            limits::note_kinds(&mut metrics.signs.limits, &reply.rules);
+        }
+    }
     Ok(metrics)
 }
 
 /// The end of a certificate's validity, in seconds of Unix time.
 fn expiry(der: &[u8]) -> Option<i64> {
     Some(x509_parser::parse_x509_certificate(der).ok()?.1.validity().not_after.timestamp())
+}
+
+/// Decides who is connected to whom, and so who is down. Returns whether later surveys could
+/// correct that.
+fn judge_links(members: &mut [Member], traffic: &mut Traffic) -> bool {
+    traffic.record(members);
+    let may_drop = traffic.drop_dead(members);
+    judge_by_peers(members);
+    traffic.add_alive(members) || may_drop
 }
 
 /// Uses the other members' peer connections to decide whether a member that the console cannot

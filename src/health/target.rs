@@ -25,6 +25,8 @@ pub struct NoSurvey {
     pub hint: Option<String>,
     /// Whether the credentials were rejected, in which case retrying does not help.
     pub is_denied: bool,
+    /// Whether the endpoints lead to a gRPC proxy, in which case it does not help either.
+    pub is_proxy: bool,
 }
 
 impl Target {
@@ -120,7 +122,7 @@ impl Target {
 
 fn no_survey(error: Error) -> NoSurvey {
     let is_denied = matches!(error.code, Code::Login | Code::Denied);
-    NoSurvey { is_denied, message: error.message, hint: error.hint }
+    NoSurvey { is_denied, is_proxy: error.is_from_proxy, message: error.message, hint: error.hint }
 }
 
 /// Returns the user name in a JWT. The token is not verified, so the name is only for display.

@@ -54,6 +54,7 @@ pub fn sound(size: u64, metrics: &str) -> Cluster {
         endpoints: Vec::new(),
         live_bytes: None,
         is_probed: false,
+        is_undecided: false,
     };
     agree(&mut cluster);
     cluster

@@ -13,6 +13,7 @@ use crate::disk::{Disk, LockKind, OpenMode};
 pub mod bulk_load;
 pub mod disk;
 pub mod export;
+pub mod forced_file;
 pub mod index_file;
 pub mod initial_log;
 pub mod install;

@@ -1,6 +1,7 @@
 //! Runs the child processes of commands.
 
 pub mod group;
+pub mod single;
 
 use std::ffi::{OsStr, OsString};
 use std::io;

@@ -1,12 +1,13 @@
 //! Polls a cluster until the relevant members have been healthy for long enough.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::Client;
 use quorate_health::doctor::GRACE;
 use quorate_health::verdict::{Answer, Claim, Goal, Verdict, Window};
-use quorate_health::{Cluster, State};
+use quorate_health::{Cluster, Id, Member, State};
 use quorate_health::{NoSurvey, Target};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -40,18 +41,35 @@ pub struct Observer {
     pub target: Target,
     pub stable_for: Duration,
     is_strict: bool,
-    patience: Duration,
+    pub patience: Duration,
     window: Window,
     began: Instant,
     warned: BTreeSet<String>,
+    last_printed: (Instant, String),
+    /// The members that every survey has to list, with their names.
+    pinned: Option<BTreeMap<Id, String>>,
 }
 
-/// Why a goal was not reached in time.
-pub struct Unmet(pub Vec<String>);
+/// Why a goal was not reached.
+pub struct Unmet {
+    pub reasons: Vec<String>,
+    /// Whether the wait has ended early, because the member list has changed.
+    pub is_final: bool,
+}
 
 impl Unmet {
+    fn late(reasons: Vec<String>) -> Self {
+        Unmet { reasons, is_final: false }
+    }
+
     pub fn into_failure(self, what: &str, limit: Duration) -> Failure {
-        refusal(format!("{what} after {}: {}", GoDuration::from(limit), self.0.join("; ")))
+        let reasons = self.reasons.join("; ");
+        if self.is_final {
+            let hint = "stop no other member until you know why; a member that was started with \
+                        --force-new-cluster removes all others";
+            return refusal(format!("the member list has changed: {reasons}")).hint(hint);
+        }
+        refusal(format!("{what} after {}: {reasons}", GoDuration::from(limit)))
     }
 }
 
@@ -66,6 +84,8 @@ impl Observer {
             window: Window::new(args.stable_for),
             began: Instant::now(),
             warned: BTreeSet::new(),
+            last_printed: (Instant::now(), String::new()),
+            pinned: None,
         })
     }
 
@@ -75,8 +95,8 @@ impl Observer {
         loop {
             match self.target.survey(self.patience, GRACE).await {
                 Ok(cluster) => return Ok(cluster),
-                Err(NoSurvey { message, hint, is_denied })
-                    if is_denied || began.elapsed() >= limit =>
+                Err(NoSurvey { message, hint, is_denied, is_proxy })
+                    if is_denied || is_proxy || began.elapsed() >= limit =>
                 {
                     let exit = if is_denied { Exit::Connection } else { Exit::Error };
                     let hint =
@@ -88,10 +108,56 @@ impl Observer {
         }
     }
 
+    /// Returns a client of the sound voters. If there is none, it has the user's endpoints.
+    pub fn client(&self, cluster: &Cluster) -> Client {
+        let sound = cluster.voters().filter(|voter| cluster.health.counts_on(voter.id));
+        let endpoints = Vec::from_iter(sound.filter_map(|voter| voter.endpoint.clone()));
+        if endpoints.is_empty() { self.target.client() } else { self.target.client_of(&endpoints) }
+    }
+
+    /// Whether `member` has been sound for a full stability window.
+    pub fn is_sound(&self, member: &Member) -> bool {
+        self.window.is_sound(member.id)
+    }
+
+    /// Makes every later wait fail at once if the members are not those of `cluster`.
+    pub fn pin_members(&mut self, cluster: &Cluster) {
+        self.pinned = Some(cluster.members.iter().map(|it| (it.id, it.called())).collect());
+    }
+
+    fn check_members(&self, cluster: &Cluster) -> Result<(), Unmet> {
+        let Some(pinned) = &self.pinned else { return Ok(()) };
+        let removed = pinned.iter().filter(|(id, _)| cluster.member(**id).is_none());
+        let removed = removed.map(|(_, name)| format!("{name} was removed"));
+        let added = cluster.members.iter().filter(|member| !pinned.contains_key(&member.id));
+        let added = added.map(|member| format!("{} was added", member.called()));
+        let reasons = Vec::from_iter(removed.chain(added).map(|it| printable(&it)));
+        if reasons.is_empty() { Ok(()) } else { Err(Unmet { reasons, is_final: true }) }
+    }
+
+    fn period(&self) -> Duration {
+        (self.stable_for / 4).clamp(PERIOD_MIN, PERIOD_MAX)
+    }
+
+    fn tell_of_wait(&mut self, reasons: &[String]) {
+        let text = printable(&reasons.join("; "));
+        if self.last_printed.0.elapsed() >= TELL_EVERY && self.last_printed.1 != text {
+            tell(format_args!("waiting: {text}"));
+            self.last_printed = (Instant::now(), text);
+        }
+    }
+
+    /// Waits until the next survey is due, for `reasons` that no survey shows.
+    pub async fn pause(&mut self, reasons: &[String]) {
+        self.tell_of_wait(reasons);
+        sleep(self.period()).await;
+    }
+
     /// Restarts the stability window. Called when the cluster is changed, which invalidates earlier
     /// surveys.
     pub fn start_over(&mut self) {
         self.window = Window::new(self.stable_for);
+        self.last_printed = (Instant::now(), String::new());
     }
 
     /// Waits until `goal` has held for a full stability window, which has to start within `limit`.
@@ -102,11 +168,11 @@ impl Observer {
         limit: Duration,
         check: impl Fn(&Cluster) -> Result<(), String>,
     ) -> Result<Cluster, Unmet> {
-        let period = (self.stable_for / 4).clamp(PERIOD_MIN, PERIOD_MAX);
-        let (mut now, mut last_printed) = (self.began.elapsed(), (Instant::now(), String::new()));
+        let mut now = self.began.elapsed();
         let deadline = now.saturating_add(limit);
         loop {
             let found = self.target.survey(self.patience, Duration::ZERO).await;
+            found.iter().try_for_each(|cluster| self.check_members(cluster))?;
             let found = found.map_err(|error| error.message).and_then(|it| check(&it).map(|()| it));
             match &found {
                 Ok(cluster) => self.window.add(now, cluster),
@@ -116,24 +182,19 @@ impl Observer {
                 (Answer::Yes, Ok(cluster)) => return Ok(cluster),
                 (Answer::NotYet { since }, _) if since > deadline => {
                     let reason = "the leader has changed, or a member was not sound all the time";
-                    return Err(Unmet(vec![reason.to_owned()]));
+                    return Err(Unmet::late(vec![reason.to_owned()]));
                 }
                 (Answer::No(reasons), _) if now >= deadline => {
-                    return Err(Unmet(reasons.iter().map(|it| printable(it)).collect()));
+                    return Err(Unmet::late(reasons.iter().map(|it| printable(it)).collect()));
                 }
                 (Answer::No(reasons), found) => {
                     // A member answers nobody until it has its snapshot.
                     let transfers = Vec::from_iter(found.iter().flat_map(Cluster::transfers));
-                    let reasons = if transfers.is_empty() { reasons } else { transfers };
-                    let text = printable(&reasons.join("; "));
-                    if last_printed.0.elapsed() >= TELL_EVERY && last_printed.1 != text {
-                        tell(format_args!("waiting: {text}"));
-                        last_printed = (Instant::now(), text);
-                    }
+                    self.tell_of_wait(if transfers.is_empty() { &reasons } else { &transfers });
                 }
                 _ => {}
             }
-            sleep_until(self.began + now + period).await;
+            sleep_until(self.began + now + self.period()).await;
             now = self.began.elapsed();
         }
     }

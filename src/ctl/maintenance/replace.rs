@@ -1,30 +1,35 @@
-//! `member replace`. The command keeps no state: it derives the next step from the member list.
+//! `member replace`. The command derives the next step from the member list. That list cannot tell
+//! an interrupted run from a wrong name, so a lease notes that a run with these words has begun.
 
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::{ClientError, methods};
+use quorate_client::{ClientError, ServerError, methods};
 use quorate_health::verdict::Goal;
 use quorate_health::{Cluster, Id, Member, State};
 use quorate_proto::etcdserverpb as pb;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::exclusion::Exclusion;
 use super::observer::{Observer, ObserverArgs};
+use super::reservation::Reservation;
 use super::{
-    check_root, keeps_version, lookup, move_leader, older_version, refusal, say, unknown_member,
-    voter_endpoints,
+    check_root, keeps_version, leases, limits, lookup, move_leader, older_version, refusal, say,
+    unknown_member, voter_endpoints,
 };
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::member::{join_settings, urls};
 use crate::output::{line, tell};
+use crate::program::printable;
 use crate::signal::interrupted;
 use crate::values::duration;
 
 /// How long a failed membership change is retried. Servers refuse a change while a peer connection
 /// is less than 5 s old.
 const RETRY_FOR: Duration = Duration::from_secs(30);
+/// How long after a run the same command can go on from it.
+const NOTED_FOR: Duration = Duration::from_secs(24 * 3600);
 
 #[derive(Args, Debug)]
 pub struct ReplaceArgs {
@@ -49,6 +54,8 @@ struct Plan<'a> {
     new_name: &'a str,
     peer_urls: Vec<String>,
     is_gone: bool,
+    /// The lease that notes the beginning of this replacement.
+    note: i64,
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -59,13 +66,13 @@ enum Step {
     Finish,
 }
 
+fn plain(urls: &[String]) -> Vec<String> {
+    let mut urls = Vec::from_iter(urls.iter().map(|it| it.trim_end_matches('/').to_lowercase()));
+    urls.sort();
+    urls
+}
+
 fn has_urls(member: &Member, urls: &[String]) -> bool {
-    let plain = |urls: &[String]| {
-        let mut urls =
-            Vec::from_iter(urls.iter().map(|it| it.trim_end_matches('/').to_lowercase()));
-        urls.sort();
-        urls
-    };
     plain(&member.peer_urls) == plain(urls)
 }
 
@@ -89,7 +96,9 @@ impl<'a> Plan<'a> {
             return Err(refusal(format!("{} is down too", other.called()))
                 .hint("start it, or if it is lost for good, `member remove` it first"));
         }
-        let plan = Plan { old: found.map(|it| it.id), new_name, peer_urls, is_gone };
+        let at = plain(&peer_urls).join(",");
+        let note = leases::id(&format!("{new_name} at {at} replaces {}", old.trim()));
+        let plan = Plan { old: found.map(|it| it.id), new_name, peer_urls, is_gone, note };
         match (found, plan.new_member(cluster)) {
             (Some(old), _) if old.learner => Err(refusal(format!("{} is a learner", old.called()))
                 .hint("`member remove` and `member add --learner` replace it without any risk")),
@@ -101,17 +110,31 @@ impl<'a> Plan<'a> {
             (_, Some(new)) if !new.name.is_empty() && new.name != new_name => {
                 Err(refusal(format!("the member at these peer URLs is named {:?}", new.name)))
             }
-            // An even number of voters is an interrupted run between promotion and removal. With an
-            // odd number, the removal would only shrink the cluster.
-            (Some(old), Some(new)) if !new.learner && cluster.voters().count() % 2 == 1 => {
-                let (new, old) = (new.called(), old.called());
-                Err(refusal(format!("{new} is a voter already, so only {old} would be removed"))
-                    .hint("if that is what you want, use `member remove`"))
-            }
-            // With `--gone`, an even number of voters is an interrupted run between removal and
-            // addition. Otherwise the old member's name is wrong.
-            (None, None) if !is_gone || cluster.voters().count() % 2 == 1 => Err(unknown_member(cluster, old)),
+            (None, None) if !is_gone => Err(unknown_member(cluster, old)),
             _ => Ok(plan),
+        }
+    }
+
+    /// If only an earlier run can explain the member list, returns the refusal for the case that
+    /// there was none. `old` is the word for the old member.
+    fn needs_earlier_run(&self, cluster: &Cluster, old: &str) -> Option<Failure> {
+        match (self.old.and_then(|id| cluster.member(id)), self.new_member(cluster)) {
+            (Some(old), Some(new)) if !new.learner => {
+                let (new, old) = (new.called(), old.called());
+                let why = format!("{new} is a voter already, so only {old} would be removed");
+                Some(refusal(why).hint("if that is what you want, use `member remove`"))
+            }
+            (Some(_), _) => None,
+            (None, _) => {
+                let unknown = unknown_member(cluster, old);
+                let hint = format!(
+                    "{}. If it was removed in another way, `member add --learner` and `member \
+                     promote` add {}",
+                    unknown.hint.as_deref().unwrap_or_default(),
+                    self.new_name
+                );
+                Some(unknown.hint(hint))
+            }
         }
     }
 
@@ -206,6 +229,11 @@ pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
     let observer = Observer::new(args.observer, globals)?;
     let cluster = observer.survey(Duration::ZERO).await?;
     let plan = Plan::of(&cluster, old, new_name, peer_urls, args.gone)?;
+    if let Some(refused) = plan.needs_earlier_run(&cluster, old)
+        && leases::remaining(&observer.client(&cluster), plan.note).await?.is_none()
+    {
+        return Err(refused);
+    }
     plan.next(&cluster)?;
     check_root(&observer, &cluster).await?;
     if plan.old.is_none() {
@@ -235,7 +263,9 @@ fn is_passing(failed: &ClientError) -> bool {
 
 impl Replace<'_> {
     async fn all(&mut self, mut cluster: Cluster) -> Result<(), Failure> {
-        let (mut announced, mut failing_since) = (None, None);
+        let (mut announced, mut failing_since, mut blocked_since) = (None, None, None);
+        self.exclusion.hold(&mut self.observer, &cluster).await?;
+        self.note_beginning(&cluster).await?;
         loop {
             self.exclusion.hold(&mut self.observer, &cluster).await?;
             let (step, excused) = self.plan.next(&cluster)?;
@@ -248,13 +278,30 @@ impl Replace<'_> {
             if self.plan.next(&cluster)?.0 != step || self.exclusion.has_lapsed() {
                 continue;
             }
+            let is_last =
+                step == Step::Finish || matches!(step, Step::Remove(_)) && !self.plan.is_gone;
+            if let Some(new) = self.plan.new_member(&cluster).filter(|_| is_last) {
+                limits::pass_on(&mut self.observer, new).await?;
+            }
             if step == Step::Finish {
                 return Ok(());
             }
+            // A member that is lost for good never ends its reservation.
+            let is_of_lost =
+                |it: Reservation| self.plan.is_gone && Some(it.member) == self.plan.old;
+            let obstacles = self.exclusion.obstacles(&self.observer, &cluster, is_of_lost).await;
+            if !obstacles.is_empty() {
+                if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
+                    return Err(refusal(printable(&obstacles.join("; "))));
+                }
+                self.observer.pause(&obstacles).await;
+                continue;
+            }
+            blocked_since = None;
             match self.take(step, &cluster).await? {
                 // Stop without another survey, because the removed member may have been the only
                 // endpoint.
-                Ok(true) if matches!(step, Step::Remove(_)) && !self.plan.is_gone => return Ok(()),
+                Ok(true) if is_last => return Ok(()),
                 Ok(_) => failing_since = None,
                 Err(failed) => {
                     let since = *failing_since.get_or_insert_with(Instant::now);
@@ -266,6 +313,23 @@ impl Replace<'_> {
             }
             self.observer.start_over();
             cluster = self.observer.survey(self.wait).await?;
+        }
+    }
+
+    async fn note_beginning(&mut self, cluster: &Cluster) -> Result<(), Failure> {
+        let client = self.observer.client(cluster);
+        if leases::remaining(&client, self.plan.note).await?.is_some() {
+            // Without the renewal, the note only ends earlier.
+            timeout(self.observer.patience, leases::renew(&client, self.plan.note)).await.ok();
+            return Ok(());
+        }
+        match leases::grant(&client, self.plan.note, NOTED_FOR).await {
+            Err(failed) if failed.error.is(ServerError::NoSpace) => self.observer.warn(
+                "NOSPACE refuses the lease that notes this replace, so after an interruption you \
+                 may have to finish it by hand"
+                    .to_owned(),
+            ),
+            granted => Ok(granted?),
         }
     }
 

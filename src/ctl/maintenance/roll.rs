@@ -1,21 +1,31 @@
 //! `member roll`
 
+use std::cell::RefCell;
 use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::ServerError;
 use quorate_health::verdict::Goal;
-use quorate_health::{Cluster, Id, Member};
-use tokio::time::timeout;
+use quorate_health::{Cluster, Id, Member, State};
+use tokio::time::{Instant, timeout};
 
 use super::exclusion::Exclusion;
 use super::observer::{Observer, ObserverArgs};
-use super::{check_root, find, move_leader, older_version, refusal, say};
-use crate::child;
+use super::reservation::{Holder, Reservation};
+use super::{MEMBER_ID, check_root, find, move_leader, older_version, refusal, say, trouble};
+use crate::child::describe_exit;
+use crate::child::single::Child;
 use crate::failure::Failure;
 use crate::globals::Globals;
+use crate::output::tell;
+use crate::program::printable;
 use crate::signal::interrupted;
 use crate::values::{GoDuration, duration};
+
+const RESERVED_MIN: Duration = Duration::from_secs(60);
+/// By how many seconds the start time of one process can differ between two surveys.
+const SHIFT: f64 = 1.5;
 
 #[derive(Args, Debug)]
 pub struct RollArgs {
@@ -45,6 +55,11 @@ struct Roll<'a> {
     exclusion: Exclusion,
     /// The members that remain to be restarted, in order.
     left: Vec<Id>,
+    /// The command, while it runs.
+    child: Option<Child>,
+    /// Whether the command for the first of `left` has begun, and whether that member is reserved.
+    has_begun: bool,
+    is_reserved: bool,
 }
 
 pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
@@ -58,7 +73,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
         )
         .hint("give both as the stopped roll has printed them"));
     }
-    let observer = Observer::new(args.observer, globals)?;
+    let mut observer = Observer::new(args.observer, globals)?;
     let cluster = observer.survey(Duration::ZERO).await?;
     check_size(&cluster, args.allow_downtime)?;
     check_root(&observer, &cluster).await?;
@@ -69,6 +84,10 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     order.drain(..order.iter().position(|member| Some(member.id) == from).unwrap_or(0));
     let names = Vec::from_iter(order.iter().map(|member| member.called()));
     say(format!("Rolling {}, once all members are sound.", names.join(", ")))?;
+    for down in cluster.members.iter().filter(|member| member.state == State::Down) {
+        tell(printable(&format!("{} is down: start it, or the roll cannot begin", down.called())));
+    }
+    observer.pin_members(&cluster);
 
     let (left, exclusion) = (order.iter().map(|it| it.id).collect(), Exclusion::default());
     let mut roll = Roll {
@@ -78,20 +97,21 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
         observer,
         exclusion,
         left,
+        child: None,
+        has_begun: false,
+        is_reserved: false,
     };
     let done = tokio::select! {
         biased;
         signal = interrupted() => Err(signal?.failure()),
         done = roll.all(&cluster) => done,
     };
-    roll.exclusion.release().await;
+    if let Some(child) = roll.child.take() {
+        child.end().await;
+    }
+    std::mem::take(&mut roll.exclusion).release().await;
     done.map_err(|failure| {
-        // The order depends on the leader, which may differ in the next run, so the hint also names
-        // the last member.
-        let word = |id: Option<&Id>| id.map(|id| argument(&cluster, *id)).unwrap_or_default();
-        let (from, last) = (word(roll.left.first()), word(roll.left.last()));
-        let resume = format!("to go on, run the command again with --from {from} --last {last}");
-        let hints = Vec::from_iter(failure.hint.clone().into_iter().chain([resume]));
+        let hints = Vec::from_iter(failure.hint.clone().into_iter().chain(roll.advice(&cluster)));
         failure.hint(hints.join("\n"))
     })?;
     say("Done: all members are sound.".to_owned())
@@ -119,13 +139,17 @@ fn variables(member: &Member) -> Vec<(&'static str, OsString)> {
     let host = url.as_ref().and_then(http::Uri::host).unwrap_or_default();
     vec![
         ("QUORATE_MEMBER", member.name.clone().into()),
-        ("QUORATE_MEMBER_ID", member.id.to_string().into()),
+        (MEMBER_ID, member.id.to_string().into()),
         ("QUORATE_MEMBER_HOST", host.trim_matches(['[', ']']).into()),
     ]
 }
 
 fn listed(cluster: &Cluster, id: Id) -> Result<&Member, Failure> {
     cluster.member(id).ok_or_else(|| refusal(format!("member {id} was removed meanwhile")))
+}
+
+fn reservation_of(member: Id) -> Reservation {
+    Reservation { holder: Holder::Roll, member }
 }
 
 impl Roll<'_> {
@@ -135,20 +159,16 @@ impl Roll<'_> {
         while let Some(&id) = self.left.first() {
             let before = self.prepare(id).await?;
             let member = listed(&before, id)?;
+            if !self.reserve(&before, member).await? {
+                continue;
+            }
             let step = format!("[{}/{total}] {}", total + 1 - self.left.len(), member.called());
             say(format!("{step}: running the command."))?;
             self.observer.start_over();
-            let running = timeout(self.wait, child::run(self.command, variables(member))).await;
-            let status = running.map_err(|_| {
-                let (name, limit) = (member.called(), GoDuration::from(self.wait));
-                refusal(format!("the command for {name} still runs after {limit}"))
-            })??;
-            if !status.success() {
-                let (name, status) = (member.called(), child::describe_exit(status));
-                return Err(refusal(format!("the command for {name} has failed: {status}")));
-            }
+            self.run_command(&before, member).await?;
             say(format!("{step}: waiting until it has restarted, and all members are sound."))?;
-            let after = self.wait_for_restart(member).await?;
+            let after = self.wait_for_restart(&before, member).await?;
+            self.end_turn(&after, member).await;
             let program = listed(&after, id)?.program().unwrap_or_default();
             say(format!("{step}: sound, and runs {program}."))?;
             self.warn_of_lost_hold(&before, &after, id)?;
@@ -157,15 +177,57 @@ impl Roll<'_> {
         Ok(())
     }
 
+    /// Says what a roll that has stopped leaves behind, and how to go on.
+    fn advice(&self, cluster: &Cluster) -> Vec<String> {
+        let (Some(&id), Some(&last)) = (self.left.first(), self.left.last()) else {
+            return Vec::new();
+        };
+        let (from, last) = (argument(cluster, id), argument(cluster, last));
+        let down = format!(
+            "the command for {from} had begun: if {from} is down, start it first, because a roll \
+             waits until all members are sound"
+        );
+        let locked = format!(
+            "other maintenance is locked out until {from} has restarted and is sound, or for up to \
+             {}; {}",
+            GoDuration::from(self.reserved_for()),
+            reservation_of(id).way_out(&from)
+        );
+        // The order depends on the leader, which may differ in the next run, so the hint also names
+        // the last member.
+        let resume = format!("to go on, run the command again with --from {from} --last {last}");
+        let lines = [(self.has_begun, down), (self.is_reserved, locked), (true, resume)];
+        lines.into_iter().filter_map(|(applies, line)| applies.then_some(line)).collect()
+    }
+
     async fn wait_for_all(&mut self) -> Result<Cluster, Failure> {
         let sound = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, |_| Ok(())).await;
         sound.map_err(|unmet| unmet.into_failure("not all members are sound", self.wait))
     }
 
+    /// Waits until all members are sound, and none is reserved. If an earlier roll has stopped at
+    /// member `id`, this one takes its place.
+    async fn wait_for_turn(&mut self, id: Id) -> Result<Cluster, Failure> {
+        let mut blocked_since = None;
+        loop {
+            let cluster = self.wait_for_all().await?;
+            if self.exclusion.hold(&mut self.observer, &cluster).await? {
+                continue;
+            }
+            let is_own = |reservation| reservation == reservation_of(id);
+            let obstacles = self.exclusion.obstacles(&self.observer, &cluster, is_own).await;
+            if obstacles.is_empty() {
+                return Ok(cluster);
+            } else if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
+                return Err(refusal(printable(&obstacles.join("; "))));
+            }
+            self.observer.pause(&obstacles).await;
+        }
+    }
+
     /// Waits until member `id` can be restarted safely, and moves the leadership away from it.
     async fn prepare(&mut self, id: Id) -> Result<Cluster, Failure> {
-        let mut cluster = self.wait_for_all().await?;
-        self.exclusion.hold(&mut self.observer, &cluster).await?;
+        let mut cluster = self.wait_for_turn(id).await?;
         self.observer.warn_of_doubts(&cluster)?;
         if let Some(blind) = cluster.members.iter().find(|it| it.start_time().is_none()) {
             let (name, note) = (blind.called(), blind.note.as_deref().unwrap_or_default());
@@ -177,36 +239,122 @@ impl Roll<'_> {
         let successor = others.min_by_key(|voter| self.left.contains(&voter.id));
         if let Some(successor) = successor.filter(|_| cluster.leader == Some(id)) {
             move_leader(&mut self.observer, listed(&cluster, id)?, successor).await?;
+            cluster = self.wait_for_turn(id).await?;
         }
-        // This returns after one survey, unless acquiring the lease or moving the leader has
-        // restarted the stability window.
-        cluster = self.wait_for_all().await?;
         check_size(&cluster, self.allows_downtime)?;
         Ok(cluster)
     }
 
-    async fn wait_for_restart(&mut self, before: &Member) -> Result<Cluster, Failure> {
+    /// The longest time from the start of the command to the member's return.
+    fn reserved_for(&self) -> Duration {
+        self.wait.saturating_mul(2).saturating_add(self.observer.stable_for).max(RESERVED_MIN)
+    }
+
+    /// Reserves `member`, so that its stop stays the only one even if this process ends. Returns
+    /// false if other maintenance may have begun meanwhile.
+    async fn reserve(&mut self, cluster: &Cluster, member: &Member) -> Result<bool, Failure> {
+        if self.exclusion.is_held() {
+            let client = self.observer.client(cluster);
+            match reservation_of(member.id).make(&client, member, self.reserved_for()).await {
+                Ok(()) => self.is_reserved = true,
+                Err(failed) if failed.error.is(ServerError::NoSpace) => {
+                    self.observer.warn(trouble("kept beyond this command", &failed))?;
+                }
+                Err(failed) => return Err(refusal(trouble("taken", &failed))),
+            }
+        }
+        Ok(!self.exclusion.has_lapsed())
+    }
+
+    async fn end_turn(&mut self, cluster: &Cluster, member: &Member) {
+        // Without the exclusion, the reservation is left for a later command to remove.
+        if self.is_reserved && self.exclusion.is_held() {
+            reservation_of(member.id).end(&self.observer.client(cluster), member).await;
+        }
+        (self.has_begun, self.is_reserved) = (false, false);
+    }
+
+    async fn run_command(&mut self, cluster: &Cluster, member: &Member) -> Result<(), Failure> {
+        let child = match Child::start(self.command, variables(member)) {
+            Ok(child) => child,
+            Err(failure) => {
+                self.end_turn(cluster, member).await;
+                return Err(failure);
+            }
+        };
+        self.has_begun = true;
+        let name = member.called();
+        let Ok(status) = timeout(self.wait, self.child.insert(child).exit()).await else {
+            let limit = GoDuration::from(self.wait);
+            return Err(refusal(format!("the command for {name} still runs after {limit}")).hint(
+                "it was ended, but what it has started, here or on another host, may run on",
+            ));
+        };
+        self.child = None;
+        match status? {
+            status if status.success() => Ok(()),
+            status => {
+                let status = describe_exit(status);
+                Err(refusal(format!("the command for {name} has failed: {status}")))
+            }
+        }
+    }
+
+    async fn wait_for_restart(
+        &mut self,
+        before: &Cluster,
+        member: &Member,
+    ) -> Result<Cluster, Failure> {
         // The margin is needed because etcd's reported start time shifts with the clock. A real
         // restart exceeds it, since the old process ran for a full stability window.
         let margin = self.observer.stable_for.as_secs_f64().min(4.0) / 2.0;
-        let (name, old) = (before.called(), before.start_time().unwrap_or(f64::MAX));
+        let is_later = |now: &Member, margin: f64| {
+            let old = before.member(now.id).and_then(Member::start_time);
+            old.zip(now.start_time()).is_some_and(|(old, new)| new > old + margin)
+        };
+        // What the other members were seen to do.
+        let (name, strays) = (member.called(), RefCell::new(String::new()));
         let has_restarted = |cluster: &Cluster| {
-            let member = cluster.member(before.id).ok_or(format!("{name} was removed"))?;
-            match member.start_time() {
-                Some(new) if new > old + margin => Ok(()),
-                Some(_) => Err(format!("{name} still runs its old process")),
-                None => Err(format!(
-                    "{name} is not back: {}",
-                    member.note.as_deref().unwrap_or_default()
-                )),
+            let others = cluster.members.iter().filter(|other| other.id != member.id);
+            let seen = others.filter_map(|other| match other.state {
+                State::Down => Some(format!("{} is down", other.called())),
+                _ if is_later(other, SHIFT) => Some(format!("{} has restarted", other.called())),
+                _ => None,
+            });
+            strays.replace(printable(&Vec::from_iter(seen).join(", ")));
+            let now = cluster.member(member.id).ok_or(format!("{name} was removed"))?;
+            let note = now.note.as_deref().unwrap_or_default();
+            match now.start_time() {
+                Some(_) if is_later(now, margin) => Ok(()),
+                Some(_) if strays.borrow().is_empty() => {
+                    Err(format!("{name} still runs its old process"))
+                }
+                Some(_) => {
+                    Err(format!("{name} still runs its old process, but {}", strays.borrow()))
+                }
+                None => Err(format!("{name} is not back: {note}")),
             }
         };
         let sound = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, has_restarted).await;
-        sound.map_err(|unmet| {
+        let strays = strays.into_inner();
+        let after = sound.map_err(|unmet| {
             let failure = unmet.into_failure(&format!("the roll stops at {name}"), self.wait);
-            failure
-                .hint(format!("stop no other member; repair {name}, or undo its change, by hand"))
-        })
+            let hint = match &failure.hint {
+                Some(hint) => hint.clone(),
+                None if strays.is_empty() => {
+                    format!("stop no other member; repair {name}, or undo its change, by hand")
+                }
+                None => format!(
+                    "stop no other member; {strays}, so check that the command acts on \
+                     $QUORATE_MEMBER alone"
+                ),
+            };
+            failure.hint(hint)
+        })?;
+        if !strays.is_empty() {
+            self.observer.warn(format!("{strays} during the turn of {name}"))?;
+        }
+        Ok(after)
     }
 
     fn warn_of_lost_hold(

@@ -2,7 +2,7 @@
 
 use super::{Evidence, names};
 use crate::metrics::Signs;
-use crate::problems::{critical, warning};
+use crate::problems::critical;
 use crate::{Cluster, Member};
 
 fn signs(member: &Member) -> Option<&Signs> {
@@ -51,14 +51,6 @@ pub(super) fn certificates(cluster: &Cluster, evidence: &mut Evidence) {
     let mut silent = Vec::new();
     for (member, _) in cluster.inside() {
         let (name, own) = (member.called(), signs(member));
-        if own.is_some_and(|signs| signs.tls_files_unusable) {
-            let problem = warning(
-                format!("{name} cannot read a changed TLS file"),
-                "It would not start again. Its log has the reason. Write the correct file; no \
-                 restart is needed.",
-            );
-            evidence.object(problem.of(member));
-        }
         let (mut refused, mut is_silent) = (Vec::new(), false);
         for peer in peers(cluster, member) {
             // The result of a real handshake takes precedence over the peer's check against its own

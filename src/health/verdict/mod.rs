@@ -12,6 +12,7 @@ mod data;
 mod links;
 mod members;
 mod space;
+mod starts;
 #[cfg(test)]
 mod tests;
 mod window;
@@ -34,6 +35,7 @@ pub enum Claim {
     Revisions,
     Connections,
     Certificates,
+    Starts,
     Alarms,
     Space,
     Disks,
@@ -41,13 +43,14 @@ pub enum Claim {
 
 type Rule = fn(&Cluster, &mut Evidence);
 
-const CLAIMS: [(Claim, &str, Rule); 8] = [
+const CLAIMS: [(Claim, &str, Rule); 9] = [
     (Claim::Answers, "Every endpoint and every member answers as itself", members::answers),
     (Claim::Agreement, "All name the same cluster, members, leader and term", members::agreement),
     (Claim::Progress, "All members keep up", data::progress),
     (Claim::Revisions, "Revisions fit the applied indexes", data::revisions),
     (Claim::Connections, "All pairs are connected in both directions", links::connections),
     (Claim::Certificates, "All pairs could connect again", links::certificates),
+    (Claim::Starts, "No member knows of an obstacle to its next start", starts::obstacles),
     (Claim::Alarms, "No alarm is raised", space::alarms),
     (Claim::Space, "There is room in the quota and on the disks", space::quota),
 ];
@@ -181,7 +184,8 @@ impl Health {
     /// Whether a refuted claim could be a transient effect of an election or a restart.
     pub(super) fn may_be_momentary(&self) -> bool {
         let lasts = |claim| {
-            matches!(claim, Claim::Answers | Claim::Revisions | Claim::Alarms | Claim::Space)
+            use Claim::{Alarms, Answers, Revisions, Space, Starts};
+            matches!(claim, Answers | Revisions | Starts | Alarms | Space)
         };
         self.proofs.iter().any(|proof| proof.verdict == Verdict::Refuted && !lasts(proof.claim))
     }
@@ -192,6 +196,11 @@ impl Health {
             (proof.verdict, proof.reasons) = (Verdict::Refuted, vec![reason.to_owned()]);
         }
         (self.verdict, self.may_stop) = (Verdict::Refuted, 0);
+    }
+
+    /// Whether this survey has found nothing against the member itself.
+    pub fn counts_on(&self, member: Id) -> bool {
+        !self.unsound.contains_key(&member)
     }
 
     /// Yields each claim that is not proved, with its reasons.

@@ -53,7 +53,7 @@ fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
 fn each_fault_refutes_its_claim() {
     type Case = (Claim, &'static str, usize, fn(&mut Cluster));
     let split = "The servers are split into separate clusters: [m1, m2, m4, m5] and [m3]";
-    let cases: [Case; 16] = [
+    let cases: [Case; 18] = [
         (Claim::Answers, "m3 is down", 1, |it| silence(it, 2, State::Down)),
         (Claim::Answers, "The endpoint x:1 does not answer", 2, |it| {
             let answer = Err(Silence::Failure("refused".to_owned()));
@@ -95,6 +95,12 @@ fn each_fault_refutes_its_claim() {
             it.members[2].peer_urls = vec!["http://elsewhere:2380".to_owned()];
             metrics(it, 0).signs.reconnectable.insert(Id(3), false);
         }),
+        (Claim::Starts, "m3 cannot read a changed TLS file", 0, |it| {
+            metrics(it, 2).signs.tls_files_unusable = true;
+        }),
+        (Claim::Starts, "m3 cannot use its changed limits file", 0, |it| {
+            metrics(it, 2).signs.limits.file_unusable = true;
+        }),
         (Claim::Alarms, "The data of member 0 differs from that of the others", 0, |it| {
             status(it, 0).errors = vec!["etcdserver: no leader".into(), "alarm:CORRUPT".into()];
         }),
@@ -122,7 +128,7 @@ fn what_cannot_be_seen_is_unknown_and_no_problem() {
     let blind = judged(3, |it| (it.members[1].metrics, status(it, 1).quota) = (None, None));
     assert_eq!(
         claims(&blind, Verdict::Unknown),
-        [Claim::Connections, Claim::Certificates, Claim::Space]
+        [Claim::Connections, Claim::Certificates, Claim::Starts, Claim::Space]
     );
     for (cluster, may_stop) in [(unseen, 0), (etcd, 1), (blind, 0)] {
         assert_eq!((cluster.health.verdict, cluster.health.may_stop), (Verdict::Unknown, may_stop));

@@ -94,6 +94,13 @@ impl Window {
         (self.now, self.leadership) = (now, leadership);
     }
 
+    /// Whether the member has been sound for a whole window, in one process.
+    pub fn is_sound(&self, id: Id) -> bool {
+        let since = self.members.get(&id).and_then(|streak| streak.sound.as_ref().ok());
+        self.objections.is_empty()
+            && since.is_some_and(|since| self.now.saturating_sub(*since) >= self.length)
+    }
+
     pub fn answer(&self, goal: &Goal) -> Answer {
         if !self.objections.is_empty() {
             return Answer::No(self.objections.clone());

@@ -71,9 +71,11 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut config = config.clone();
     // After a re-exec, the files from which the engine would be detected may be gone.
     config.storage.engine = inherited.engine.unwrap_or(config.storage.engine);
+    Metrics::global().started_forced.set(f64::from(config.cluster.force_new));
+    let is_reexec = inherited.execs > 0;
     // After a re-exec, `--force-new-cluster` has already been applied, and the cluster may have
     // grown since.
-    config.cluster.force_new &= inherited.execs == 0;
+    config.cluster.force_new &= !is_reexec;
     let config = prepare(&config)?;
     let tokens = tokens(&config)?;
     let backup = Destination::of(&config).map_err(StartError::Refused)?;
@@ -82,6 +84,10 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut process = Process::new(config, inherited).await?;
     space::make_room(&process.config, &(process.disk.clone() as _));
     space::warn_of_small_disk(&process.config);
+    if !is_reexec {
+        process.config.cluster.force_new =
+            assembly::is_force_due(&process.config, &(process.disk.clone() as _))?;
+    }
     let marks = Marks::new(process.disk.clone(), &process.config.member.data_dir);
     repair::report_history(&*process.disk, &process.config.member.data_dir);
     open::check_wal(&mut process)?;

@@ -22,5 +22,5 @@ pub use founder::check_founder;
 pub use limits::{limits_file, start_limits};
 pub use paths::watch_paths;
 pub use publish::publish;
-pub use recovery::recover_member;
+pub use recovery::{is_force_due, recover_member};
 pub use start::{Dependencies, PeerHandles, StartedMember, announcement, start};

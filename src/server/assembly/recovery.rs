@@ -20,12 +20,16 @@ use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::FileError;
+use quorate_storage::disk::SharedDisk;
+use quorate_storage::forced_file::ForcedFile;
 use quorate_storage::initial_log::InitialLog;
 use quorate_storage::lineage_file::LineageFile;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::restore::raise_revision;
 use quorate_storage::patched_view::PatchedView;
+use quorate_storage::repair::DamagedDir;
 use quorate_telemetry::logging::with_causes;
 
 use super::{DirectoryError, MemberStorage, RecoveredMember, read_directory};
@@ -34,6 +38,36 @@ use crate::bootstrap::{force_new_cluster, owner};
 /// The free space needed, as a multiple of the engine's size. The snapshot's database and the new
 /// engine built from it coexist with the old engine.
 const SPACE_FACTOR: u64 = 3;
+
+/// Whether this start has to obey `--force-new-cluster`. The flag is left over if every start since
+/// the forcing has had it, and the cluster has grown. A start without the flag arms it again. The
+/// caller holds the lock of the directory.
+///
+/// The peers are not asked: after a power cut, they are as silent as after their loss.
+///
+/// # Errors
+/// If the record of the last start cannot be read or removed.
+pub fn is_force_due(config: &Config, disk: &SharedDisk) -> Result<bool, FileError> {
+    let member = &config.member;
+    let file = ForcedFile::new(disk.clone(), &member.data_dir);
+    if !config.cluster.force_new {
+        return file.remove().map(|()| false);
+    } else if !file.exists()? {
+        return Ok(true);
+    }
+    // Damage may hide members. A member that is alone after all loses nothing by a normal start.
+    let survey = DamagedDir::new(disk.clone(), &member.data_dir, &member.wal_dir(), None).survey();
+    let is_alone = survey.is_sole_voter() && survey.members.len() == 1;
+    if !is_alone {
+        tracing::warn!(
+            "ignored --force-new-cluster, which is left over: the last start had it too, and other \
+             members may have joined since. Remove the flag. To force a new cluster again, start \
+             once without the flag, or run `rm {}`, and then start with it",
+            file.path.display()
+        );
+    }
+    Ok(is_alone)
+}
 
 /// Like [`read_directory`], but also completes any recovery that an operator has requested.
 ///
@@ -45,7 +79,12 @@ pub fn recover_member(
     initial_log: Option<&InitialLog>,
 ) -> Result<RecoveredMember, DirectoryError> {
     let mut found = read_directory(config, storage, initial_log)?;
+    let forced = ForcedFile::new(storage.disk.clone(), &config.member.data_dir);
     if initial_log.is_some() {
+        // A first start has nothing to force, and the second must not remove the peers.
+        if config.cluster.force_new {
+            forced.create()?;
+        }
         return Ok(found);
     }
     let file = LineageFile::new(storage.disk.clone(), &config.member.data_dir);
@@ -53,6 +92,8 @@ pub fn recover_member(
         let amount = config.extra().force_new_cluster_bump_amount;
         let RecoveredMember { log, recovered, machine, .. } = &mut found;
         force_new_cluster::force(log, recovered, machine, &file, amount)?;
+        // Before the WAL is rewritten, the file would make the next start ignore the flag.
+        forced.create()?;
         if amount == 0 {
             tracing::warn!(
                 "the revision is not raised, so clients that have seen later revisions keep wrong values: restart \
@@ -179,7 +220,7 @@ mod tests {
     use quorate_core::command::{Command, LoggedCommand};
     use quorate_core::v2::Timestamp;
     use quorate_proto::etcdserverpb as pb;
-    use quorate_storage::disk::{Fault, MemDisk, SharedDisk};
+    use quorate_storage::disk::{Fault, MemDisk};
     use quorate_storage::initial_log::{founders, initial_log, own};
     use quorate_storage::snap_dir::SnapDir;
     use quorate_storage::wal::WalOptions;
@@ -271,6 +312,27 @@ mod tests {
         assert!(is_bumped(&start(&disk, &config(false), None).unwrap()));
     }
 
+    fn is_due(disk: &MemDisk, has_flag: bool) -> bool {
+        is_force_due(&config(has_flag), &(Arc::new(disk.clone()) as SharedDisk)).unwrap()
+    }
+
+    #[test]
+    fn the_flag_is_left_over_once_the_cluster_has_grown_until_a_start_lacks_it() {
+        let disk = survivor();
+        assert!(is_due(&disk, true));
+        let mut found = start(&disk, &config(true), None).unwrap();
+        assert!(is_due(&disk, true), "the member is still alone");
+
+        let url = vec![Url::parse("http://10.0.0.9:2380").unwrap()];
+        let joiner = founders(&[("m9".to_owned(), url)].into(), "").unwrap();
+        let addition = initial_log(&joiner, own(&joiner, "m9")).entries.remove(0);
+        let (index, term) = (found.recovered.last_index + 1, found.recovered.hard_state.term);
+        found.log.append(&[raftpb::Entry { index, term, ..addition }], None).unwrap();
+        found.log.close().unwrap();
+        assert_eq!([true, true].map(|has_flag| is_due(&disk, has_flag)), [false, false]);
+        assert_eq!([false, true].map(|has_flag| is_due(&disk, has_flag)), [false, true]);
+    }
+
     #[test]
     fn after_a_power_loss_at_any_step_the_member_is_bumped_once_or_not_forced() {
         let (sound, mut outcomes) = (survivor(), [0, 0]);
@@ -280,6 +342,7 @@ mod tests {
             drop(start(&disk, &config(true), None));
             for seed in 0..8 {
                 let after = disk.crash(seed);
+                assert!(is_due(&after, true), "step {step}: the recovery cannot be repeated");
                 let was_bumped = is_bumped(&start(&after, &config(false), None).unwrap());
                 outcomes[usize::from(was_bumped)] += 1;
                 assert!(

@@ -74,6 +74,7 @@ impl DamagedDir {
         let record = walpb::Snapshot { index: Some(index), term: Some(term), conf_state };
         let options = WalOptions { prepare_ahead: false, ..options };
         let near = self.newest_snapshot().index();
+        let is_requested = finding.is_rollback() && self.lineage_file().read()?.awaits.is_some();
 
         // Record the finding first, because the intermediate states below would look like a healthy
         // member with a short WAL.
@@ -93,9 +94,12 @@ impl DamagedDir {
             _ => self.continue_wal(copy.term, &record, near, options)?,
         }
 
-        let mut history = history(&*self.disk, &self.data_dir);
-        history.0.push((now_s, finding.kind));
-        write_durably(&*self.disk, &history_path(&self.data_dir), &history.to_string())?;
+        // The history is evidence against the hardware, which an accepted rollback is not.
+        if !is_requested {
+            let mut history = history(&*self.disk, &self.data_dir);
+            history.0.push((now_s, finding.kind));
+            write_durably(&*self.disk, &history_path(&self.data_dir), &history.to_string())?;
+        }
         Ok(self.marks().clear(finding.kind)?)
     }
 

@@ -38,6 +38,9 @@ async fn continues_from(cluster: &Cluster, source: Node) {
     for node in [A, B, C] {
         assert_eq!(has(cluster, node, &format!("before-{node}")).await, node <= source);
         assert_eq!(repairs(&cluster.members[node]), usize::from(node != source));
+        // `doctor` and the alerts would advise to check the hardware.
+        let repaired = "quorate_repair_last_timestamp_seconds";
+        assert_eq!(crate::kit::scenario::metric(cluster, node, repaired).await, 0.0);
     }
 }
 

@@ -2,8 +2,10 @@
 //! they share.
 
 mod certificates;
+mod lock;
 mod replace;
 mod roll;
+mod starts;
 mod verdict;
 
 use std::path::Path;
@@ -101,4 +103,13 @@ fn long_wait() -> String {
 async fn wait_proved(cluster: &Cluster) {
     let args = ["ok-to-stop", "m0", "--strict", "--stable-for=0s", &long_wait()];
     Ctl::start(cluster, &args).succeeds().await;
+}
+
+#[test]
+fn a_mistyped_subcommand_fails() {
+    for line in ["member ok-to-stop m2", "limit rm flood", "member remve 1", "endpoint helth"] {
+        let output = crate::features::migration::ctl(&[crate::kit::ports::free_port()], line, "");
+        let said = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.code() == Some(1) && said.contains("unknown command"), "{output:?}");
+    }
 }

@@ -1,7 +1,7 @@
 //! Tests `ctl member replace`, killing the command after each of its steps.
 
 use super::{BRIEF, Ctl, light_load};
-use crate::features::migration::{ctl, etcd, start};
+use crate::features::migration::{ctl, etcd, must, start};
 use crate::kit::record::Recorder;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
@@ -9,11 +9,13 @@ use crate::kit::rig::{self, wait_for};
 
 /// Replaces m0 by m3.
 fn replace(cluster: &Cluster, flags: &[&str]) -> Ctl {
-    let url = &cluster.members[3].peer_url;
-    Ctl::start(
-        cluster,
-        &[&["member", "replace", "m0", "m3", BRIEF, "--peer-urls", url], flags].concat(),
-    )
+    replace_by(cluster, "m0", 3, flags)
+}
+
+fn replace_by(cluster: &Cluster, old: &str, new: Node, flags: &[&str]) -> Ctl {
+    let (name, url) = (&cluster.members[new].name, &cluster.members[new].peer_url);
+    let words = ["member", "replace", old, name, BRIEF, "--peer-urls", url];
+    Ctl::start(cluster, &[&words, flags].concat())
 }
 
 /// Kills the command once it has printed `step`, and spares the next one the wait for its lease.
@@ -29,13 +31,14 @@ async fn kill_after(step: &str, mut command: Ctl, cluster: &Cluster) {
     ctl(&cluster.client_ports()[1..3], "lease revoke 71756f72617465", "");
 }
 
-/// Starts m3 with the settings that the command has printed.
+/// Starts the last member with the settings that the command has printed.
 async fn join(command: &Ctl, cluster: &mut Cluster) {
-    command.prints("Waiting until m3 runs").await;
+    let node = cluster.members.len() - 1;
+    command.prints(&format!("Waiting until m{node} runs")).await;
     let log = command.0.log();
-    cluster.members[3].initial_cluster =
+    cluster.members[node].initial_cluster =
         log.split("ETCD_INITIAL_CLUSTER=\"").nth(1).unwrap().split('"').next().unwrap().to_owned();
-    cluster.run(3);
+    cluster.run(node);
 }
 
 async fn assert_replaced(cluster: &Cluster, recorder: Recorder) {
@@ -99,5 +102,36 @@ fn a_lost_member_of_etcd_is_removed_first() {
         kill_after("Promoted m3", third, &cluster).await;
         replace(&cluster, &["--gone"]).succeeds().await;
         assert_replaced(&cluster, recorder).await;
+    });
+}
+
+#[test]
+fn with_four_voters_it_tells_a_wrong_name_from_an_interruption_and_passes_limits_on() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = start(None, 4, &[]).await;
+        cluster.let_lead(1).await;
+        must(&cluster.client_ports(), "limit add --name flood --prefix /flood/ --block --for 1h");
+        let new = cluster.place_joining(&[]);
+        replace_by(&cluster, "typo", new, &["--gone"]).fails("has no member \"typo\"").await;
+        assert_eq!(cluster.client(1).members().await.unwrap().len(), 4);
+
+        cluster.kill(0);
+        let ports = cluster.client_ports();
+        crate::features::migration::doctor::wait_for_problem(&ports[1..2], "", "m0 is down");
+        kill_after("Removed m0", replace_by(&cluster, "m0", new, &["--gone"]), &cluster).await;
+        let again = replace_by(&cluster, "m0", new, &["--gone"]);
+        join(&again, &mut cluster).await;
+        assert!(again.succeeds().await.contains("Passed the limit flood on to m4"));
+        let refused = cluster.client(new).put("/flood/key", "").await.unwrap_err();
+        assert!(refused.message().contains("flood"), "{refused}");
+        replace_by(&cluster, "typo", new, &["--gone"]).fails("has no member \"typo\"").await;
+
+        // A rule that only some members have is not passed on, and not concealed.
+        cluster.kill(3);
+        ctl(&ports[1..2], "limit remove flood", "");
+        cluster.run(3);
+        let last = replace_by(&cluster, "m0", new, &["--gone"]);
+        assert!(last.succeeds().await.contains("warning: The members enforce different limits"));
     });
 }

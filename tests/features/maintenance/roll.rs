@@ -110,16 +110,20 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         let failing = Ctl::start(&cluster, &["member", "roll", BRIEF, "--", "false"]);
         assert!(!failing.fails("has failed").await.contains("[2/3]"));
 
-        let until_ctl_ends = "while kill -0 $PPID; do sleep 0.1; done";
-        let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sh", "-c", until_ctl_ends];
-        Ctl::start(&cluster, &hung).fails("still runs after 5s").await;
+        let script = "echo process $$; while kill -0 $PPID; do sleep 0.1; done; sleep 5";
+        let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sh", "-c", script];
+        let log = Ctl::start(&cluster, &hung).fails("still runs after 5s").await;
+        let process = log.lines().find_map(|line| line.strip_prefix("process ")).unwrap();
+        assert!(!std::path::Path::new("/proc").join(process).exists(), "{log}");
+        assert!(log.contains("other maintenance is locked out until m1"), "{log}");
 
         let impatient = [BRIEF, "--wait=5s"];
         let (idle, _) = roll(&mut cluster, &impatient, async |_, _| {}).await;
         idle.fails("still runs its old process").await;
 
         let (lost, turns) = roll(&mut cluster, &impatient, async |it, node| it.kill(node)).await;
-        lost.fails(&format!("--from m{} --last m0", turns[0])).await;
+        let log = lost.fails(&format!("--from m{} --last m0", turns[0])).await;
+        assert!(log.contains(&format!("if m{} is down, start it first", turns[0])), "{log}");
         let other = format!("m{}", 3 - turns[0]);
         Ctl::start(&cluster, &["ok-to-stop", &other]).fails("No, do not stop").await;
         Ctl::start(&cluster, &["ok-to-stop", "m9"]).fails("has no member").await;
@@ -140,5 +144,30 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         let (ctl, turns) = roll(&mut cluster, &["--user=app:secret"], async |_, _| {}).await;
         ctl.fails("--user or --cert").await;
         assert!(turns.is_empty());
+    });
+}
+
+#[test]
+fn it_names_a_wrong_member_that_has_stopped_and_fails_if_the_members_change() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = start(None, 3, &[]).await;
+        super::wait_proved(&cluster).await;
+        cluster.let_lead(0).await;
+        let (wrong, _) = roll(&mut cluster, &[BRIEF, "--wait=8s"], async |it, _| it.kill(2)).await;
+        let log = wrong.fails("m1 still runs its old process, but m2 is down").await;
+        assert!(!log.contains("repair m1"), "{log}");
+
+        cluster.heal();
+        let (changed, turns) = roll(&mut cluster, &[BRIEF], async |cluster, node| {
+            let id = cluster.id(2).await;
+            let removal =
+                async || cluster.client(0).member_remove(id).await.map_err(|it| it.to_string());
+            rig::wait_for("a removal", removal).await;
+            swap(cluster, node, None).await;
+        })
+        .await;
+        changed.fails("the member list has changed: m2 was removed").await;
+        assert_eq!(turns, [1]);
     });
 }

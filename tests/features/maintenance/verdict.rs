@@ -1,20 +1,29 @@
-//! Puts clusters into random states, and really stops a member whenever `ok-to-stop` allows it.
+//! Puts clusters into random states, in which two or three operators run `ok-to-stop --lock` or
+//! `member roll` at once, and really restarts a member for every yes.
 //!
 //! The test tries `VERDICT_STATES` states, starting at seed `VERDICT_SEED`, and runs
 //! `VERDICT_AT_ONCE` of them in parallel.
 
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use pki::{Authority, Leaf};
 use seeded::Random;
 
-use super::{Ctl, light_load, prepare_peer_tls, wait_proved};
-use crate::features::migration::restore;
+use super::lock::way_out;
+use super::starts::RULE;
+use super::{Ctl, light_load, long_wait, prepare_peer_tls, wait_proved};
+use crate::features::limits::Rules;
+use crate::features::migration::{ctl, restore};
 use crate::kit::deck::Deck;
 use crate::kit::record::Recorder;
-use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
+use crate::kit::rig::{self, TIMEOUT, failpoints};
+use crate::kit::scenario::wait_metric;
+
+/// The shortest window in which a lost connection and a wrong certificate show.
+const WINDOW: &str = "--stable-for=6s";
 
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Fault {
@@ -24,15 +33,23 @@ enum Fault {
     RestoredAlone,
     CutOneWay,
     WrongCertificate,
+    UnreadableKey,
+    MisspeltLimit,
+    LeftoverForce,
+    StalledDisk,
 }
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 10] = [
     Fault::Stopped,
     Fault::Paused,
     Fault::Wiped,
     Fault::RestoredAlone,
     Fault::CutOneWay,
     Fault::WrongCertificate,
+    Fault::UnreadableKey,
+    Fault::MisspeltLimit,
+    Fault::LeftoverForce,
+    Fault::StalledDisk,
 ];
 
 /// `sound` is a member without any fault.
@@ -40,7 +57,7 @@ async fn make(
     fault: Fault,
     (node, sound): (Node, Node),
     cluster: &mut Cluster,
-    deck: &Deck,
+    (deck, rules): (&Deck, &[Rules]),
     random: &mut Random,
 ) {
     match fault {
@@ -73,11 +90,26 @@ async fn make(
             };
             deck.write(&issued, name);
         }
+        Fault::UnreadableKey => {
+            let args = &cluster.members[node].args;
+            let key = args.iter().find_map(|arg| arg.strip_prefix("--peer-key-file=")).unwrap();
+            pki::replace(key.as_ref(), b"no key");
+        }
+        Fault::MisspeltLimit => {
+            rules[node].write(&RULE.replace("max-keys", "max-key"));
+            wait_metric(cluster, node, "quorate_limit_file_unusable", 1.0).await;
+        }
+        // The member has had the flag since its first start.
+        Fault::LeftoverForce => {}
+        Fault::StalledDisk if failpoints::there_are(cluster.program) => {
+            cluster.fail(node, "walBeforeSync", "pause").await;
+        }
+        Fault::StalledDisk => cluster.pause(node),
     }
 }
 
-/// Stops `node`, has the others take a write, and waits for its return.
-async fn restart(cluster: &mut Cluster, node: Node, restored: &mut Vec<Node>) {
+/// Stops `node`, and has the others take a write.
+async fn stop(cluster: &mut Cluster, node: Node, restored: &mut Vec<Node>) {
     if cluster.members[node].runs() {
         cluster.kill(node);
     }
@@ -86,16 +118,93 @@ async fn restart(cluster: &mut Cluster, node: Node, restored: &mut Vec<Node>) {
         std::fs::remove_dir_all(&cluster.members[node].data).unwrap();
     }
     cluster.by_any("a write", |client| async move { client.put("!written", "").await }).await;
+}
+
+async fn restart(cluster: &mut Cluster, node: Node, restored: &mut Vec<Node>) {
+    stop(cluster, node, restored).await;
     cluster.run(node);
     cluster.wait_serving(node).await;
+}
+
+struct Operator {
+    ctl: Ctl,
+    /// The member that it has asked for, or `None` for a roll.
+    asked: Option<Node>,
+    /// How many of its yeses have been acted on.
+    acted: usize,
+}
+
+impl Operator {
+    fn start(cluster: &Cluster, asked: Option<Node>, wait: &str) -> Operator {
+        let turn = "echo turn of $QUORATE_MEMBER";
+        let ctl = match asked {
+            Some(node) => {
+                Ctl::start(cluster, &["ok-to-stop", &format!("m{node}"), "--lock=1h", WINDOW, wait])
+            }
+            None => Ctl::start(cluster, &["member", "roll", WINDOW, wait, "--", "sh", "-c", turn]),
+        };
+        Operator { ctl, asked, acted: 0 }
+    }
+
+    /// Returns the member of a yes that has not been acted on.
+    fn yes(&mut self) -> Option<Node> {
+        if self.asked.is_some() {
+            return self.asked.filter(|_| self.acted == 0 && self.code() == Some(0));
+        }
+        let lines = self.ctl.0.lines();
+        lines.iter().filter_map(|line| line.strip_prefix("turn of m")?.parse().ok()).nth(self.acted)
+    }
+
+    fn code(&mut self) -> Option<i32> {
+        self.ctl.0.ended().map(|status| status.code().unwrap())
+    }
+}
+
+/// Restarts a member for each yes, until all commands have ended. Returns those members.
+async fn act(
+    cluster: &mut Cluster,
+    operators: &mut [Operator],
+    restored: &mut Vec<Node>,
+    random: &mut Random,
+) -> Vec<Node> {
+    let (mut stopped, mut since) = (Vec::new(), Instant::now());
+    let logs = |operators: &[Operator]| Vec::from_iter(operators.iter().map(|it| it.ctl.0.lines()));
+    loop {
+        let have_ended = operators.iter_mut().all(|operator| operator.code().is_some());
+        let mut yeses =
+            operators.iter_mut().enumerate().filter_map(|(at, it)| Some((at, it.yes()?)));
+        let Some((at, node)) = yeses.next() else {
+            if have_ended {
+                return stopped;
+            }
+            assert!(since.elapsed() < 2 * TIMEOUT, "{:#?}", logs(operators));
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            continue;
+        };
+        operators[at].acted += 1;
+        // A stop takes a while to begin, and the member is as sound as before until then.
+        tokio::time::sleep(Duration::from_millis(random.below(2500))).await;
+        stop(cluster, node, restored).await;
+        let is_only = operators.iter_mut().all(|operator| operator.yes().is_none());
+        assert!(is_only, "a second yes beside that for m{node}: {:#?}", logs(operators));
+        cluster.run(node);
+        cluster.wait_serving(node).await;
+        let said = operators[at].ctl.0.log();
+        if said.contains("The lock ends only after") {
+            // If this fails, the others only get a no.
+            ctl(&cluster.client_ports()[node..=node], way_out(&said), "");
+        }
+        stopped.push(node);
+        since = Instant::now();
+    }
 }
 
 /// Returns a line for the report.
 async fn try_state(seed: u64) -> String {
     let (mut random, deck) = (Random::new(seed), Deck::new());
     let size = random.pick(&[3, 3, 5]);
-    // Any seven seeds in a row have each fault, and a sound cluster.
-    let mut faults = Vec::from_iter(FAULTS.get((seed % 7) as usize).copied());
+    // Any eleven seeds in a row have each fault, and a sound cluster.
+    let mut faults = Vec::from_iter(FAULTS.get((seed % 11) as usize).copied());
     if !faults.is_empty() && random.percent(30) {
         faults.push(random.pick(&FAULTS));
     }
@@ -103,9 +212,18 @@ async fn try_state(seed: u64) -> String {
     let faults = Vec::from_iter(faults.into_iter().zip((first..).map(|node| node % size)));
     let sound = Vec::from_iter((first + faults.len()..first + size).map(|node| node % size));
     let state = format!("VERDICT_SEED={seed}: {size} members, {faults:?}");
+    let with = |wanted| {
+        Vec::from_iter(faults.iter().filter(|(fault, _)| *fault == wanted).map(|(_, node)| *node))
+    };
 
-    let is_direct = faults.iter().all(|(fault, _)| *fault != Fault::CutOneWay);
-    let mut cluster = prepare_peer_tls(&deck, None, size, is_direct);
+    let mut cluster = prepare_peer_tls(&deck, None, size, with(Fault::CutOneWay).is_empty());
+    let rules = Vec::from_iter(all.iter().map(|_| Rules::new(RULE)));
+    for (member, rules) in cluster.members.iter_mut().zip(&rules) {
+        member.args.push(rules.flag());
+    }
+    for node in with(Fault::LeftoverForce) {
+        cluster.members[node].args.push("--force-new-cluster".to_owned());
+    }
     cluster.heal();
     cluster.wait_ready().await;
     let recorder = Recorder::start(&cluster, &sound, light_load());
@@ -117,43 +235,50 @@ async fn try_state(seed: u64) -> String {
     assert!(launcher::run(save, "").status.success());
     recorder.progress(10).await;
     for &(fault, node) in &faults {
-        make(fault, (node, sound[0]), &mut cluster, &deck, &mut random).await;
+        make(fault, (node, sound[0]), &mut cluster, (&deck, &rules), &mut random).await;
     }
 
-    // With some patience, the answer outlasts an election or a repair, and is yes more often.
+    // With some patience, the answer outlasts an election, a repair or another operator's turn.
+    let is_sound = faults.len() == with(Fault::LeftoverForce).len();
     let wait =
-        if faults.is_empty() { "--wait=0s" } else { random.pick(&["--wait=0s", "--wait=8s"]) };
-    let ask = |node| Ctl::start(&cluster, &["ok-to-stop", &format!("m{node}"), wait]);
-    let mut allowed = Vec::new();
-    for (node, asked) in Vec::from_iter((0..size).map(ask)).into_iter().enumerate() {
-        let (code, log) = asked.end().await;
-        assert!(code == 0 || code == 1 && !faults.is_empty(), "{state}, m{node}: {log}");
-        allowed.extend((code == 0).then_some(node));
+        if is_sound { long_wait() } else { random.pick(&["--wait=8s", "--wait=25s"]).into() };
+    let asked = Vec::from_iter((0..random.pick(&[2, 3])).map(|nth| match nth {
+        _ if random.percent(25) => None,
+        0 if random.percent(60) => Some(first),
+        _ => Some(random.index(size)),
+    }));
+    let mut operators =
+        Vec::from_iter(asked.iter().map(|it| Operator::start(&cluster, *it, &wait)));
+    let mut restored = with(Fault::RestoredAlone);
+    let stopped = act(&mut cluster, &mut operators, &mut restored, &mut random).await;
+    for operator in &mut operators {
+        let (code, log) = (operator.code(), operator.ctl.0.log());
+        let may_refuse = !is_sound || !stopped.is_empty();
+        assert!(code == Some(0) || code == Some(1) && may_refuse, "{state}: {log}");
     }
-    if !allowed.is_empty() {
-        let stopped = random.pick(&allowed);
-        eprintln!("{state}: stopping {stopped}");
-        let restored = faults.iter().filter(|(fault, _)| *fault == Fault::RestoredAlone);
-        let mut restored = Vec::from_iter(restored.map(|(_, node)| *node));
-        restart(&mut cluster, stopped, &mut restored).await;
-        let others = Vec::from_iter(cluster.running().into_iter().filter(|it| *it != stopped));
+    if let Some(last) = stopped.last() {
+        let others = Vec::from_iter(cluster.running().into_iter().filter(|it| it != last));
         restart(&mut cluster, random.pick(&others), &mut restored).await;
+        for node in with(Fault::StalledDisk) {
+            cluster.fail_no_more(node, "walBeforeSync").await;
+        }
         cluster.heal();
         while let Some(&node) = restored.first() {
             restart(&mut cluster, node, &mut restored).await;
         }
         cluster.wait_ready().await;
+        assert_eq!(cluster.client(0).members().await.unwrap().len(), size, "{state}");
         recorder.verify(&cluster, &all).await;
         cluster.equal_hashes(&all, cluster.client(0).revision().await.unwrap()).await;
     }
-    format!("{state}: yes for {allowed:?}")
+    format!("{state}: asked for {asked:?}, restarted {stopped:?}")
 }
 
 #[test]
-fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
+fn a_yes_never_costs_the_quorum_a_member_or_data_and_a_sound_cluster_gets_one() {
     needs::require!(Slow);
     let first = seeded::seed("VERDICT_SEED") % (1 << 32);
-    let (next, end) = (AtomicU64::new(first), first + seeded::env_number("VERDICT_STATES", 7));
+    let (next, end) = (AtomicU64::new(first), first + seeded::env_number("VERDICT_STATES", 11));
     let work = || {
         let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
         for seed in seeds.take_while(|seed| *seed < end) {
@@ -163,7 +288,7 @@ fn a_yes_never_costs_the_quorum_or_data_and_a_sound_cluster_gets_one() {
         }
     };
     std::thread::scope(|scope| {
-        (0..seeded::env_number("VERDICT_AT_ONCE", 2)).for_each(|_| drop(scope.spawn(work)));
+        (0..seeded::env_number("VERDICT_AT_ONCE", 3)).for_each(|_| drop(scope.spawn(work)));
     });
 }
 

@@ -4,6 +4,7 @@
 use serde_json::{Value, json};
 
 use super::{ROOT, ctl, enable_auth, etcd, flowed, must, restore, start};
+use crate::features::proxy::Front;
 use crate::kit::ports::free_address;
 use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -172,5 +173,41 @@ fn a_learner_that_is_left_alone_is_a_way_to_recover() {
         cluster.kill(learner);
         cluster.members[learner].args.push("--force-new-cluster".to_owned());
         assert!(cluster.refused(learner).await.1.contains("utl snapshot restore"));
+    });
+}
+
+#[test]
+fn a_grpc_proxy_is_named_as_such() {
+    rig::run(async {
+        let cluster = start(None, 1, &[]).await;
+        let endpoints = super::endpoints(&cluster.client_ports());
+        let front = Front::start(&["grpc-proxy", "start", &endpoints]).await;
+        let (port, why) = ([front.address.port()], format!("{} is a gRPC proxy", front.address));
+        let problems = &doctor(&port, "")["problems"];
+        assert!(problems[0]["title"].to_string().contains(&why), "{problems}");
+        let asked = ctl(&port, "ok-to-stop m0 --wait=1h", "");
+        let said = String::from_utf8_lossy(&asked.stderr);
+        assert!(asked.status.code() == Some(1) && said.contains(&why), "{asked:?}");
+    });
+}
+
+#[test]
+fn a_block_and_a_rule_that_only_warns_need_no_action() {
+    needs::require!(Slow);
+    rig::run(async {
+        let cluster = start(None, 1, &[]).await;
+        let ports = &cluster.client_ports();
+        must(ports, "limit add --name trial --prefix /a/ --max-keys 1 --mode warn --for 1h");
+        must(ports, "limit add --name flood --prefix /b/ --block --force --for 1h");
+        must(ports, "put /a/1 v");
+        assert!(!ctl(ports, "put /b/1 v", "").status.success());
+        launcher::wait_for("both notes", || {
+            let report = doctor(ports, "");
+            assert_eq!(report["problems"], json!([]));
+            let notes = report["notes"].to_string();
+            let has_both =
+                notes.contains("trial is at 100 %") && notes.contains("flood has refused");
+            if has_both { Ok(()) } else { Err(notes) }
+        });
     });
 }

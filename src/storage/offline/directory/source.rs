@@ -10,6 +10,7 @@ use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::FileError;
 use crate::disk::OsDisk;
+use crate::forced_file::FORCED;
 use crate::ledger_file::PROGRESS_LEDGER;
 use crate::limits_file::TEMPORARY_LIMITS;
 use crate::lineage_file::LINEAGE;
@@ -125,6 +126,7 @@ impl Source {
         // These files record facts about the WAL, which hold for its copy too.
         let of_member = [
             "snap.copy",
+            FORCED,
             LINEAGE,
             PROGRESS_LEDGER,
             REVISION_TIMES,

@@ -1,0 +1,51 @@
+//! Leases without keys, in which the maintenance commands leave notes for each other. They are
+//! replicated and expire, etcd has them, and they change no revision. The ID is the whole note.
+
+use std::time::Duration;
+
+use quorate_client::{CallError, Client, ClientError, ServerError, methods};
+use quorate_proto::etcdserverpb as pb;
+
+/// Returns the ID of the lease that stands for `note`. Other releases look for the same ID, so the
+/// wording of a note must not change.
+pub fn id(note: &str) -> i64 {
+    let text = format!("quorate maintenance: {note}");
+    let hash = aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, text.as_bytes());
+    let first = hash.as_ref().first_chunk().expect("a SHA-256 has 32 bytes");
+    i64::from_be_bytes(*first) & i64::MAX
+}
+
+/// Returns the time that a lease has left, or `None` if there is no such lease.
+pub async fn remaining(client: &Client, id: i64) -> Result<Option<Duration>, ClientError> {
+    let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+    let lease = client.call(methods::LEASE_TIME_TO_LIVE, &request).await?;
+    Ok(u64::try_from(lease.ttl).ok().map(Duration::from_secs))
+}
+
+pub async fn grant(client: &Client, id: i64, ttl: Duration) -> Result<(), ClientError> {
+    let ttl = ttl.as_secs_f64().ceil() as i64;
+    client.call(methods::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await.map(drop)
+}
+
+/// Revokes a lease, if it exists.
+pub async fn revoke(client: &Client, id: i64) -> Result<(), ClientError> {
+    match client.call(methods::LEASE_REVOKE, &pb::LeaseRevokeRequest { id }).await {
+        Err(failed) if !failed.error.is(ServerError::LeaseNotFound) => Err(failed),
+        _ => Ok(()),
+    }
+}
+
+/// Renews a lease. Returns its new TTL, or 0 if it has expired.
+pub async fn renew(client: &Client, id: i64) -> Result<i64, CallError> {
+    let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.map_err(|it| it.error)?;
+    stream.send_message(&pb::LeaseKeepAliveRequest { id })?;
+    Ok(stream.message().await?.ok_or(CallError::Ended)?.ttl.max(0))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn an_id_is_the_same_in_every_release() {
+        assert_eq!(super::id("note"), 0x1cee_609d_6a26_1900);
+    }
+}

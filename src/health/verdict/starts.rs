@@ -1,0 +1,33 @@
+//! Checks what the members know against their own next start.
+
+use super::Evidence;
+use crate::Cluster;
+use crate::problems::warning;
+
+pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
+    evidence.needs_all(cluster);
+    let mut silent = Vec::new();
+    for (member, _) in cluster.inside() {
+        let Some(signs) = member.metrics.as_ref().map(|metrics| &metrics.signs) else {
+            silent.push(member);
+            continue;
+        };
+        let name = member.called();
+        if signs.tls_files_unusable {
+            let problem = warning(
+                format!("{name} cannot read a changed TLS file"),
+                "It would not start again. Its log has the reason. Write the correct file; no \
+                 restart is needed.",
+            );
+            evidence.object(problem.of(member));
+        }
+        if signs.limits.file_unusable {
+            let problem = warning(
+                format!("{name} cannot use its changed limits file"),
+                "Its earlier rules stay in force, but it would not start again. Correct the file.",
+            );
+            evidence.object(problem.command("limit list").of(member));
+        }
+    }
+    evidence.unknown_for("there are no metrics from", silent);
+}
