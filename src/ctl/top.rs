@@ -12,6 +12,9 @@ use crate::output::{Format, Members, Object, Page, Reply, drawn, list, quoted, s
 use crate::session::Wait;
 use crate::values::binary_size;
 
+/// The row of the prefix table for calls that have no key. A snapshot can make it the costliest.
+const NO_KEY: &str = "(no key: snapshots, leases, status)";
+
 #[derive(Args, Debug)]
 pub struct TopArgs {
     /// Query all cluster members, not only --endpoints
@@ -78,7 +81,8 @@ impl Reply for Reports {
             for (title, rows) in
                 [("user", &top.users), ("address", &top.addresses), ("prefix", &top.prefixes)]
             {
-                let rows: Vec<_> = rows.iter().map(|usage| row(usage, total.cost)).collect();
+                let nameless = if title == "prefix" { NO_KEY } else { "(none)" };
+                let rows: Vec<_> = rows.iter().map(|it| row(it, total.cost, nameless)).collect();
                 let heading = [
                     title,
                     "cost",
@@ -116,11 +120,11 @@ impl Reply for Reports {
     }
 }
 
-fn row(usage: &Usage, total_cost: u64) -> Vec<String> {
+fn row(usage: &Usage, total_cost: u64, nameless: &str) -> Vec<String> {
     let [least, most] = [usage.cost, usage.cost.saturating_add(usage.cost_error)]
         .map(|cost| format!("{:.1}", 100.0 * cost as f64 / total_cost.max(1) as f64));
     vec![
-        if usage.name.is_empty() { "(none)".to_owned() } else { escaped(&usage.name) },
+        if usage.name.is_empty() { nameless.to_owned() } else { escaped(&usage.name) },
         if least == most { format!("{least}%") } else { format!("{least}-{most}%") },
         usage.requests.to_string(),
         usage.keys.to_string(),
@@ -161,7 +165,7 @@ mod tests {
             cost_error: 4,
             ..Usage::default()
         };
-        assert_eq!(row(&usage, 1000)[..5], [r"\x1b[2J\n\xff\\", "25.0-25.4%", "1", "2", "3 B"]);
-        assert_eq!(row(&Usage::default(), 0)[..2], ["(none)", "0.0%"]);
+        assert_eq!(row(&usage, 1000, "")[..5], [r"\x1b[2J\n\xff\\", "25.0-25.4%", "1", "2", "3 B"]);
+        assert_eq!(row(&Usage::default(), 0, "(none)")[..2], ["(none)", "0.0%"]);
     }
 }

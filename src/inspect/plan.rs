@@ -67,12 +67,14 @@ impl Change {
     fn risks(&self) -> Vec<Risk> {
         let (before, after) = (self.before.as_ref(), self.after.as_ref());
         let is_object = |it: &Value| kubernetes::is_object(&self.key, &it.value);
+        let is_namespace = |it: &Value| kubernetes::is_namespace(&self.key, &it.value);
         let has_lease = before.is_some_and(|it| it.lease != 0);
         let risks = [
             (Risk::DeletesObject, after.is_none() && before.is_some_and(is_object)),
             (Risk::DeletesLeased, has_lease && after.is_none()),
             (Risk::Marked, self.restores_mark()),
-            (Risk::Encrypted, after.is_some_and(|it| kubernetes::is_encrypted(&it.value))),
+            (Risk::Encrypted, after.is_some_and(|it| kubernetes::is_opaque(&it.value))),
+            (Risk::EmptyNamespace, before.is_none() && after.is_some_and(is_namespace)),
             (Risk::RevivesLease, self.lease() != 0),
             (Risk::DetachesLease, has_lease && after.is_some_and(|it| it.lease == 0)),
         ];
@@ -134,6 +136,9 @@ impl<'a> Planner<'a> {
                 // Use the change's lease, because the lease of the older value has not been
                 // checked.
                 warning.unmarked = Some(Box::new(Value { lease: change.lease(), ..value }));
+            }
+            if risk == Risk::EmptyNamespace && change.restores_mark() {
+                warning.unmarked_revision = self.last_unmarked(&change).await?.map_or(0, |it| it.0);
             }
             self.bytes += warning.memory();
             self.plan.warnings.push(warning);
@@ -212,7 +217,13 @@ impl<'a> Planner<'a> {
         Ok(None)
     }
 
-    pub fn finish(self) -> Plan {
+    pub fn finish(mut self) -> Plan {
+        if self.plan.warnings.iter().any(|it| it.risk == Risk::EmptyNamespace) {
+            let filled = kubernetes::Filled::by(&self.plan.changes);
+            self.plan
+                .warnings
+                .retain(|it| it.risk != Risk::EmptyNamespace || !filled.contains(&it.key));
+        }
         let plan = self.plan.sorted_and_counted();
         if self.options.unmarked { plan.unmarked() } else { plan }
     }

@@ -374,8 +374,8 @@ pub struct Warning {
     #[serde(with = "base64")]
     pub key: Bytes,
     pub risk: Risk,
-    /// With [`Risk::Marked`], the last revision without a `deletionTimestamp`, or 0 if it cannot be
-    /// read.
+    /// With [`Risk::Marked`] and [`Risk::EmptyNamespace`], the last revision without a
+    /// `deletionTimestamp`, or 0 if it is not known.
     #[serde(with = "decimal")]
     pub unmarked_revision: i64,
     /// The value at that revision.
@@ -390,8 +390,11 @@ pub enum Risk {
     DeletesObject,
     /// The object has a `deletionTimestamp`, so Kubernetes deletes it again.
     Marked,
-    /// The object is encrypted at rest, so it cannot be checked for a `deletionTimestamp`.
+    /// The object is encrypted at rest, or compressed in a way that cannot be read, so it cannot be
+    /// checked for a `deletionTimestamp`.
     Encrypted,
+    /// A Namespace is created, but none of the objects that were in it.
+    EmptyNamespace,
     /// The key is attached to its old lease, which can revive a lock.
     RevivesLease,
     /// The key has a lease, and will have none.
@@ -403,13 +406,14 @@ pub enum Risk {
 }
 
 impl Risk {
-    pub const ALL: [Risk; 7] = [
+    pub const ALL: [Risk; 8] = [
         Risk::DiscardsWrite,
         Risk::DeletesLeased,
         Risk::DetachesLease,
         Risk::RevivesLease,
         Risk::Encrypted,
         Risk::Marked,
+        Risk::EmptyNamespace,
         Risk::DeletesObject,
     ];
 }

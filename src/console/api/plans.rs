@@ -145,6 +145,7 @@ fn risk_name(risk: Risk) -> &'static str {
         Risk::DeletesObject => "deletesObject",
         Risk::Marked => "marked",
         Risk::Encrypted => "encrypted",
+        Risk::EmptyNamespace => "emptyNamespace",
         Risk::RevivesLease => "revivesLease",
         Risk::DetachesLease => "detachesLease",
         Risk::DeletesLeased => "deletesLeased",
@@ -177,6 +178,7 @@ impl<'a> Step<'a> {
 
     fn json(&self, plan: &Plan) -> Value {
         let warnings = plan.warnings_of(self.key);
+        let marked = warnings.iter().find(|it| it.risk == Risk::Marked);
         json!({
             "key": Base64(self.key.clone()),
             "action": self.action,
@@ -184,7 +186,7 @@ impl<'a> Step<'a> {
             "currentSize": self.sizes[0],
             "targetSize": self.sizes[1],
             "warnings": Vec::from_iter(warnings.iter().map(|it| risk_name(it.risk))),
-            "unmarkedRevision": warnings.iter().map(|it| it.unmarked_revision).find(|it| *it != 0),
+            "unmarkedRevision": marked.map(|it| it.unmarked_revision).filter(|it| *it != 0),
         })
     }
 }

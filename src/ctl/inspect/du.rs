@@ -5,7 +5,7 @@ use quorate_inspect::page::{DEPTH_MAX, ROWS_MAX};
 use quorate_inspect::{Directory, Keys, OldVersions, Usage, UsageRequest};
 use serde::Serialize;
 
-use super::text::escaped;
+use super::text::{counted, escaped};
 use super::{TreeArgs, enter_directory, json, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -28,7 +28,7 @@ pub struct DuArgs {
     /// List the largest keys
     #[arg(long)]
     largest: bool,
-    /// Maximum number of entries per directory, or of keys with --largest; up to 1000
+    /// Maximum number of entries per directory, of kinds, or of keys with --largest; up to 1000
     #[arg(long, value_name = "int", default_value_t = 20)]
     limit: u32,
 }
@@ -105,8 +105,14 @@ impl Report {
         report.directory(&usage.total, "");
         if args.kinds {
             report.heading("KIND");
-            for kind in &usage.kinds {
+            let (shown, others) = usage.kinds.split_at(usage.kinds.len().min(args.limit as usize));
+            for kind in shown {
                 report.row(kind.keys, kind.bytes, &escaped(kind.name.as_bytes(), false));
+            }
+            if !others.is_empty() {
+                let name = format!("({})", counted(others.len() as u64, "more kind"));
+                let keys = others.iter().map(|it| it.keys).sum();
+                report.row(keys, others.iter().map(|it| it.bytes).sum(), &name);
             }
             let kinds = usage.kinds.iter().map(|it| (it.keys, it.bytes));
             report.rest(&usage.total, kinds, "(not Kubernetes objects)");

@@ -1,14 +1,15 @@
 //! `history`
 
 use clap::Args;
-use quorate_inspect::kubernetes::is_secret;
+use quorate_inspect::kubernetes::{is_object, is_secret};
 use quorate_inspect::times::{self, UnixMs, Unknown};
-use quorate_inspect::{Event, HistoryRequest, Keys, Revision, Value};
+use quorate_inspect::{Event, History, HistoryRequest, Inspector, Keys, Revision, Value};
 use serde::Serialize;
 use serde_json::json;
 
+use super::object_text::ObjectChange;
 use super::source::revision_or_time;
-use super::text::{MASKED, counted, described, escaped, preview};
+use super::text::{Detail, DiffWriter, MASKED, counted, described, escaped, preview};
 use super::{JsonList, KeyArgs, open, page_limit, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
@@ -31,6 +32,9 @@ pub struct HistoryArgs {
     #[arg(long, value_name = "int", default_value_t = 20)]
     limit: u64,
 }
+
+/// The changed fields of an object begin below the second column.
+const FIELD_INDENT: &str = "            ";
 
 type Time = Result<UnixMs, Unknown>;
 
@@ -62,7 +66,14 @@ impl Table<'_> {
         format!("{revision:>10}  {time}{change:<6}  {rest}").trim_end().to_owned() + "\n"
     }
 
-    fn page(&mut self, revisions: &[Revision], times: &[Time], keys: &Keys) -> String {
+    /// `older` is the revision that follows the page, if it was read.
+    fn page(
+        &mut self,
+        revisions: &[Revision],
+        older: Option<&Revision>,
+        times: &[Time],
+        keys: &Keys,
+    ) -> String {
         let mut text = String::new();
         for (at, (revision, time)) in revisions.iter().zip(times).enumerate() {
             if self.has_times.is_none() {
@@ -71,10 +82,30 @@ impl Table<'_> {
                 text += &self.columns(["REVISION", "TIME", "CHANGE", last]);
             }
             let neighbour = revisions[at + 1..].iter().find_map(value).or(self.newer.as_ref());
-            text += &self.line(revision, *time, keys, neighbour);
+            let object = self.object(revision, revisions.get(at + 1).or(older), keys);
+            text += &self.line(revision, *time, keys, neighbour, object.as_ref());
+            object.inspect(|object| object.write(&mut text, FIELD_INDENT));
             self.newer = value(revision).cloned().or(self.newer.take());
         }
         text
+    }
+
+    /// Returns what a revision changed in a Kubernetes object.
+    fn object(
+        &self,
+        revision: &Revision,
+        older: Option<&Revision>,
+        keys: &Keys,
+    ) -> Option<ObjectChange> {
+        let (Keys::Key(key), Some(put)) = (keys, value(revision)) else { return None };
+        let writer = DiffWriter {
+            detail: Detail::Brief,
+            hex: self.hex,
+            show_secrets: self.args.show_secrets,
+            coloured: console::colors_enabled(),
+        };
+        let since = |before| ObjectChange::of(key, [before, Some(put)], writer);
+        older.and_then(value).and_then(|it| since(Some(it))).or_else(|| since(None))
     }
 
     fn line(
@@ -83,6 +114,7 @@ impl Table<'_> {
         time: Time,
         keys: &Keys,
         neighbour: Option<&Value>,
+        object: Option<&ObjectChange>,
     ) -> String {
         let hex = self.hex;
         let change = match (revision.puts, revision.deletes) {
@@ -94,7 +126,9 @@ impl Table<'_> {
             ([Event { put: None, .. }], Keys::Key(_)) => String::new(),
             ([Event { key, put: Some(put) }], Keys::Key(_)) => {
                 let about = described(put.value_bytes, put.lease);
-                if !self.args.show_secrets && is_secret(key, &put.value) {
+                if let Some(object) = object {
+                    format!("(version {}, {about}, {})", put.version, object.label())
+                } else if !self.args.show_secrets && is_secret(key, &put.value) {
                     format!("(version {}, {about}, {MASKED})", put.version)
                 } else {
                     format!("{}  (version {}, {about})", preview(put, neighbour, hex), put.version)
@@ -118,6 +152,23 @@ impl Table<'_> {
         };
         let time = time.map_or_else(|_| "unknown".into(), times::local);
         self.columns([&revision.revision.to_string(), &time, change, &rest])
+    }
+}
+
+/// Reads the revision that follows a page, if the page ends with a change of a Kubernetes object.
+async fn older(
+    inspector: &Inspector,
+    keys: &Keys,
+    page: &History,
+) -> Result<Option<Revision>, Failure> {
+    match (keys, page.revisions.last().and_then(value)) {
+        (Keys::Key(key), Some(put))
+            if page.next != 0 && put.version > 1 && is_object(key, &put.value) =>
+        {
+            let request = HistoryRequest { keys: keys.clone(), revision: page.next, limit: 1 };
+            Ok(inspector.history(&request).await?.revisions.pop())
+        }
+        _ => Ok(None),
     }
 }
 
@@ -147,7 +198,8 @@ pub async fn run(args: HistoryArgs, globals: &Globals) -> Result<(), Failure> {
                 .map(|(revision, time)| JsonRow { revision, time: time.ok().map(times::rfc3339) });
             list.add(&Vec::from_iter(rows))?;
         } else {
-            print(table.page(&page.revisions, &times, &request.keys).as_bytes())?;
+            let older = older(&inspector, &request.keys, &page).await?;
+            print(table.page(&page.revisions, older.as_ref(), &times, &request.keys).as_bytes())?;
         }
         shown += page.revisions.len() as u64;
         if page.next == 0 || args.limit != 0 && shown >= args.limit {

@@ -8,6 +8,7 @@ pub mod history;
 pub mod import;
 mod import_checks;
 pub mod ls;
+mod object_text;
 mod plan_text;
 pub mod revert;
 mod source;

@@ -8,6 +8,9 @@ use crate::failure::Failure;
 
 /// The maximum number of keys that each list shows without `--dry-run`.
 const PREVIEW_KEYS: usize = 20;
+/// The number of keys that are shown for each reason to leave keys out. A live store has many such
+/// keys, and they would push the changes off the screen.
+const SKIPPED_EXAMPLES: usize = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Verb {
@@ -56,8 +59,15 @@ fn explained(risk: Risk, count: u64) -> String {
              within seconds"
         ),
         Risk::Encrypted => {
-            format!("{objects} cannot be checked for a deletionTimestamp, being encrypted")
+            format!(
+                "{objects} cannot be checked for a deletionTimestamp, being encrypted or unreadable"
+            )
         }
+        Risk::EmptyNamespace => format!(
+            "this brings back {} empty, without the objects that were in it. For those, see \
+             docs/inspect.md, \"Bring back a Kubernetes namespace\"",
+            counted(count, "Kubernetes namespace")
+        ),
         Risk::RevivesLease => {
             format!("this attaches {keys} to a lease again, which can revive a lock")
         }
@@ -115,6 +125,27 @@ impl PlanText<'_> {
         out(&self.more(changes.len(), what))
     }
 
+    fn skipped(&self, out: &mut Out) -> Result<(), Failure> {
+        let mut groups: Vec<(Reason, Vec<&Bytes>)> = Vec::new();
+        for skipped in self.plan.skipped_by_urgency() {
+            match groups.iter_mut().find(|group| group.0 == skipped.reason) {
+                Some(group) => group.1.push(&skipped.key),
+                None => groups.push((skipped.reason, vec![&skipped.key])),
+            }
+        }
+        for (reason, keys) in groups {
+            // The user has to know which of the wanted writes their roles refuse.
+            let limit = if reason == Reason::ReadOnly { self.limit() } else { SKIPPED_EXAMPLES };
+            for key in keys.iter().take(limit) {
+                out(&self.note(key, self.reason(reason)))?;
+            }
+            if let more @ 1.. = keys.len().saturating_sub(limit) {
+                out(&format!("! ... and {more} more like these; -w json lists all\n"))?;
+            }
+        }
+        Ok(())
+    }
+
     /// Writes the plan incrementally, because an import's plan may not fit in memory.
     pub fn write(&self, title: &str, out: &mut Out) -> Result<(), Failure> {
         let (plan, sum) = (self.plan, self.plan.summary);
@@ -128,10 +159,7 @@ impl PlanText<'_> {
             let mut marked = |text: &str| text.lines().try_for_each(|it| out(&format!("! {it}\n")));
             self.changes(plan.conflicts.iter(), "in conflict", &mut marked)?;
         }
-        for skipped in plan.skipped_by_urgency().take(self.limit()) {
-            out(&self.note(&skipped.key, self.reason(skipped.reason)))?;
-        }
-        out(&self.more(plan.skipped.len(), "left out"))?;
+        self.skipped(out)?;
         let Summary { create, update, delete, .. } = sum;
         out(&format!("{title}: {create} to create, {update} to update, {delete} to delete.\n"))?;
         match plan.schedule.map(|it| it.transactions) {
@@ -162,6 +190,9 @@ impl PlanText<'_> {
             (Risk::Marked, 0) => format!("  {key}  (take it from an earlier backup or export)\n"),
             (Risk::Marked, revision) => {
                 format!("  {key}  (--unmarked takes revision {revision}, the last without it)\n")
+            }
+            (Risk::EmptyNamespace, revision @ 1..) => {
+                format!("  {key}  (revision {revision} has its objects)\n")
             }
             _ => format!("  {key}\n"),
         }
@@ -213,7 +244,9 @@ impl PlanText<'_> {
             (marked > 0)
                 .then(|| format!("Kubernetes will delete {} again", counted(marked, "object"))),
             self.plan.at_risk(Risk::Encrypted).next().map(|_| {
-                "encrypted objects were not checked, so see with kubectl that they stay".into()
+                "unreadable or encrypted objects were not checked, so see with kubectl that they \
+                 stay"
+                    .into()
             }),
             self.plan.restricted.then(|| {
                 "keys that you may not read were not checked, so name a prefix of your own".into()

@@ -14,6 +14,7 @@ use quorate_inspect::span::shared_length;
 use quorate_inspect::{Change, Value};
 use similar::{ChangeTag, TextDiff};
 
+use super::object_text::ObjectChange;
 use crate::failure::Failure;
 use crate::output::is_printable;
 use crate::values::binary_size;
@@ -22,7 +23,7 @@ use crate::values::binary_size;
 const DIFF_TIME: Duration = Duration::from_secs(1);
 /// The limits of a preview: characters per line, and lines per value.
 const BRIEF_LETTERS: usize = 100;
-const BRIEF_LINES: usize = 8;
+pub const BRIEF_LINES: usize = 8;
 /// The number of characters that a truncated line keeps before its first difference.
 const CONTEXT_LETTERS: usize = 40;
 
@@ -55,7 +56,7 @@ fn with_visible_end(text: String) -> String {
     text.strip_suffix(' ').map(|rest| format!(r"{rest}\x20")).unwrap_or(text)
 }
 
-fn escaped_letters(bytes: &[u8], hex: bool) -> String {
+pub fn escaped_letters(bytes: &[u8], hex: bool) -> String {
     let mut text = String::new();
     let codes = |text: &mut String, bytes: &[u8]| {
         bytes.iter().for_each(|byte| write!(text, "\\x{byte:02x}").expect("a String grows"));
@@ -85,7 +86,7 @@ pub fn counted(count: u64, noun: &str) -> String {
 }
 
 /// Truncates a long line to the part around its first difference from `other`.
-fn shortened(line: &str, other: Option<&str>) -> String {
+pub fn shortened(line: &str, other: Option<&str>) -> String {
     let shared = other
         .filter(|other| *other != line)
         .map_or(0, |other| line.chars().zip(other.chars()).take_while(|(a, b)| a == b).count());
@@ -111,7 +112,7 @@ pub fn preview(value: &Value, other: Option<&Value>, hex: bool) -> String {
 }
 
 /// Returns the added line that pairs with the removed line `at`, or vice versa.
-fn counterpart(lines: &[(char, String)], at: usize) -> Option<&str> {
+pub fn counterpart(lines: &[(char, String)], at: usize) -> Option<&str> {
     let start =
         lines[..=at].iter().rposition(|it| !matches!(it.0, '-' | '+')).map_or(0, |it| it + 1);
     let block = lines[start..].iter().take_while(|it| matches!(it.0, '-' | '+'));
@@ -150,7 +151,7 @@ fn as_text(side: Option<&Value>) -> Option<&str> {
 }
 
 /// Returns the changed lines with two lines of context, each with its diff sign.
-fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
+pub fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
     // `split` yields an empty last line after a trailing newline, so that adding or removing one
     // shows in the diff.
     let [before, after] = [before, after].map(|text| match text {
@@ -178,7 +179,7 @@ fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
 }
 
 impl DiffWriter {
-    fn line(self, to: &mut String, sign: char, line: String) {
+    pub fn line(self, to: &mut String, sign: char, line: String) {
         let style = match sign {
             '+' => Style::new().green(),
             '-' => Style::new().red(),
@@ -199,10 +200,18 @@ impl DiffWriter {
         let about = sides.iter().flatten().map(|side| described(side.value_bytes, side.lease));
         let (key, about) = (escaped(&change.key, self.hex), about.collect::<Vec<_>>().join(" -> "));
         let has_secret = || sides.iter().flatten().any(|it| is_secret(&change.key, &it.value));
-        let lines = match sides.map(as_text) {
-            _ if self.detail == Detail::KeysOnly => {
-                return self.line(to, sign, format!("{sign} {key}"));
-            }
+        if self.detail == Detail::KeysOnly {
+            return self.line(to, sign, format!("{sign} {key}"));
+        }
+        let texts = sides.map(as_text);
+        // An object in JSON that is added or deleted is readable as it is.
+        if (sign == '~' || texts.contains(&None))
+            && let Some(object) = ObjectChange::of(&change.key, sides, self)
+        {
+            self.line(to, sign, format!("{sign} {key}  ({about}, {})", object.label()));
+            return object.write(to, "    ");
+        }
+        let lines = match texts {
             _ if !self.show_secrets && has_secret() => {
                 return self.line(to, sign, format!("{sign} {key}  ({about}, {MASKED})"));
             }

@@ -4,13 +4,15 @@ use std::ffi::OsString;
 
 use clap::Args;
 use quorate_client::methods;
+use quorate_inspect::kubernetes;
+use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
 use super::{open_range, prefix_range};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
-use crate::output::Format;
+use crate::output::{Format, tell};
 use crate::session::Session;
 use crate::values::bytes;
 
@@ -62,6 +64,9 @@ pub struct GetArgs {
     /// Stream the result in chunks
     #[arg(long)]
     pub stream: bool,
+    /// Print Kubernetes objects, including Secrets, as JSON; requires --write-out=simple
+    #[arg(long)]
+    pub decode: bool,
 }
 
 /// Parses `--consistency`. Returns `true` for a serializable read, `false` for a linearizable one.
@@ -176,10 +181,31 @@ async fn streamed(
     Ok(whole)
 }
 
+/// Replaces each Kubernetes object by its JSON. Other values stay as they are.
+fn decode_objects(reply: &mut pb::RangeResponse) -> Result<(), Failure> {
+    let mut undecoded = 0;
+    for stored in &mut reply.kvs {
+        let pair = stored.parse().map_err(Failure::malformed)?;
+        match kubernetes::decode(&pair.key, &pair.value) {
+            Some(object) => {
+                *stored = (&KeyValue { value: format!("{object:#}").into(), ..pair }).into();
+            }
+            None => undecoded += u64::from(kubernetes::is_object(&pair.key, &pair.value)),
+        }
+    }
+    if undecoded > 0 {
+        tell(format_args!(
+            "Warning: Kubernetes objects that are encrypted, damaged or too large are printed as \
+             they are stored: {undecoded}."
+        ));
+    }
+    Ok(())
+}
+
 pub async fn run(args: GetArgs, globals: &Globals) -> Result<(), Failure> {
     let request = args.request()?;
     let (session, mut printer) = globals.open()?;
-    let reply = match args.stream {
+    let mut reply = match args.stream {
         true => session.in_time(streamed(&session, &request)).await?,
         false => session.call(methods::RANGE, &request).await?,
     };
@@ -191,6 +217,12 @@ pub async fn run(args: GetArgs, globals: &Globals) -> Result<(), Failure> {
             return Err(Failure::arguments("print-value-only is only for `--write-out=simple`"));
         }
         printer.values_only = true;
+    }
+    if args.decode {
+        if !printer.is_simple() {
+            return Err(Failure::arguments("--decode is only for `--write-out=simple`"));
+        }
+        decode_objects(&mut reply)?;
     }
     printer.show(&reply)
 }

@@ -56,6 +56,10 @@ fn request(line: &[u8]) -> Result<pb::RequestOp, Failure> {
         Failure::new(Exit::Input, format!("invalid txn request: {shown}")).hint(why.message)
     })?;
     let request = match line.request {
+        LineRequest::Get(args) if args.decode => {
+            return Err(Failure::new(Exit::Input, format!("invalid txn request: {shown}"))
+                .hint("--decode works only in the command get"));
+        }
         LineRequest::Get(args) => Request::RequestRange(args.request()?),
         LineRequest::Put(args) => Request::RequestPut(args.request(|| None)?),
         LineRequest::Del(args) => Request::RequestDeleteRange(args.request()?),

@@ -5,6 +5,7 @@ use std::any::Any;
 use std::net::IpAddr;
 use std::sync::Arc;
 
+use bytes::Bytes;
 use http::Extensions;
 use quorate_core::admission::top::{Labels, Name};
 use quorate_core::limits;
@@ -63,6 +64,18 @@ pub fn labels_of(account: Option<&Arc<Account>>, key: &[u8]) -> Labels {
     account.and_then(|account| account.labels.get()).copied().unwrap_or_default().with_key(key)
 }
 
+/// Returns the key of a transaction's first operation, or else of its first compare. If that
+/// operation is a put, also returns the length of its value.
+pub fn txn_subject(txn: &pb::TxnRequest) -> Option<(&Bytes, Option<usize>)> {
+    match txn.success.iter().chain(&txn.failure).find_map(|op| op.request.as_ref()) {
+        Some(Op::RequestRange(range)) => Some((&range.key, None)),
+        Some(Op::RequestPut(put)) => Some((&put.key, Some(put.value.len()))),
+        Some(Op::RequestDeleteRange(delete)) => Some((&delete.key, None)),
+        Some(Op::RequestTxn(nested)) => txn_subject(nested),
+        None => txn.compare.first().map(|compare| (&compare.key, None)),
+    }
+}
+
 /// The key that a v3 request is attributed to. Empty if it has none.
 pub fn first_key(request: &dyn Any) -> &[u8] {
     if let Some(range) = request.downcast_ref::<pb::RangeRequest>() {
@@ -70,13 +83,7 @@ pub fn first_key(request: &dyn Any) -> &[u8] {
     } else if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
         &put.key
     } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
-        match txn.success.iter().chain(&txn.failure).find_map(|op| op.request.as_ref()) {
-            Some(Op::RequestRange(range)) => &range.key,
-            Some(Op::RequestPut(put)) => &put.key,
-            Some(Op::RequestDeleteRange(delete)) => &delete.key,
-            Some(Op::RequestTxn(nested)) => first_key(nested),
-            None => txn.compare.first().map(|compare| &compare.key[..]).unwrap_or_default(),
-        }
+        txn_subject(txn).map_or(&[], |(key, _)| key)
     } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
         &delete.key
     } else if let Some(list) = request.downcast_ref::<quoratepb::ListRequest>() {

@@ -115,6 +115,7 @@ fn writes_lists_streams_and_events_count_for_their_prefix() {
 
         ctl.ok(&format!("snapshot save {}", cluster.path().join("backup").display()));
         assert!(ctl.usage("prefixes", "")[2] > 1_000_000);
+        assert!(ctl.ok("top").contains("(no key: snapshots, "));
         assert!(ctl.usage("addresses", "127.0.0.1")[2] > 6_000_000);
 
         let key = b"\x1b[2J\n\xff".to_vec().into();

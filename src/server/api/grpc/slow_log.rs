@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::time::{Duration, SystemTime};
 
 use bytes::Bytes;
+use prost::Message;
 use quorate_config::duration::GoDuration;
 use quorate_core::request_summary::RequestSummary;
 use quorate_proto::etcdserverpb as pb;
@@ -12,8 +13,10 @@ use quorate_telemetry::logging::rfc3339_nanos;
 use quorate_telemetry::metrics::Method;
 use tonic::Code;
 
-/// If a put's value has at least this many bytes, its excerpt must not keep the request buffer
-/// alive.
+use crate::admission::txn_subject;
+
+/// If a put's value or a transaction has at least this many bytes, its excerpt must not keep the
+/// request buffer alive.
 pub(super) const LARGE_VALUE: usize = 4 << 10;
 
 /// The part of a request that a log line shows. Every call holds an excerpt until it ends, so
@@ -23,28 +26,40 @@ pub enum Excerpt {
     /// The request without its value, and the value's length.
     Put(pb::PutRequest, usize),
     DeleteRange(pb::DeleteRangeRequest),
-    /// The numbers of compares, success operations and failure operations.
-    Txn(usize, usize, usize),
+    Txn {
+        compares: usize,
+        success: usize,
+        failure: usize,
+        /// The first key, and the length of the value that is put there.
+        key: Bytes,
+        value_size: Option<usize>,
+    },
     Other,
 }
 
 impl Excerpt {
     /// Creates the excerpt of `request`. Its keys normally point into the request buffer. The key
-    /// of a large put is copied instead, so that the raft entry or the next request can reuse that
-    /// buffer.
+    /// of a large put or transaction is copied instead, so that the raft entry or the next request
+    /// can reuse that buffer.
     pub fn of(request: &dyn Any) -> Self {
+        let keep = |key: &Bytes, size: usize| {
+            if size >= LARGE_VALUE { Bytes::copy_from_slice(key) } else { key.clone() }
+        };
         if let Some(put) = request.downcast_ref::<pb::PutRequest>() {
-            let key = if put.value.len() >= LARGE_VALUE {
-                Bytes::copy_from_slice(&put.key)
-            } else {
-                put.key.clone()
-            };
+            let key = keep(&put.key, put.value.len());
             let kept = pb::PutRequest { key, value: Bytes::new(), ..*put };
             Excerpt::Put(kept, put.value.len())
         } else if let Some(range) = request.downcast_ref::<pb::RangeRequest>() {
             Excerpt::Range(range.clone())
         } else if let Some(txn) = request.downcast_ref::<pb::TxnRequest>() {
-            Excerpt::Txn(txn.compare.len(), txn.success.len(), txn.failure.len())
+            let subject = txn_subject(txn);
+            Excerpt::Txn {
+                compares: txn.compare.len(),
+                success: txn.success.len(),
+                failure: txn.failure.len(),
+                key: subject.map(|(key, _)| keep(key, txn.encoded_len())).unwrap_or_default(),
+                value_size: subject.and_then(|(_, size)| size),
+            }
         } else if let Some(delete) = request.downcast_ref::<pb::DeleteRangeRequest>() {
             Excerpt::DeleteRange(delete.clone())
         } else {
@@ -63,8 +78,13 @@ impl Excerpt {
                 1,
             ),
             Excerpt::DeleteRange(delete) => RequestSummary(delete).to_string(),
-            Excerpt::Txn(compares, success, failure) => {
-                format!("compares:{compares} success:{success} failure:{failure}")
+            Excerpt::Txn { compares, success, failure, key, value_size } => {
+                let mut text = format!("compares:{compares} success:{success} failure:{failure}");
+                if !key.is_empty() {
+                    let only_key = pb::RangeRequest { key: key.clone(), ..Default::default() };
+                    text += &format!(" {}", RequestSummary(&only_key));
+                }
+                text + &value_size.map(|size| format!(" value_size:{size}")).unwrap_or_default()
             }
             Excerpt::Other => String::new(),
         }
@@ -75,7 +95,7 @@ impl Excerpt {
         match self {
             Excerpt::Put(..) => 1,
             Excerpt::Range(_) | Excerpt::DeleteRange(_) => 0,
-            Excerpt::Txn(_, success, failure) => {
+            Excerpt::Txn { success, failure, .. } => {
                 let reply = reply.and_then(|reply| reply.downcast_ref::<pb::TxnResponse>());
                 reply.map_or(
                     0,
@@ -147,6 +167,25 @@ mod tests {
         assert_eq!(asked.content(), r#"key:"k" value_size:6"#);
         let reply = pb::PutResponse::default();
         assert_eq!((asked.count(None), reply_count(&asked, Some(&reply))), (1, 0));
+    }
+
+    #[test]
+    fn a_transaction_names_its_first_key_and_keeps_no_large_buffer() {
+        let key = Bytes::from("/registry/pods/a/b");
+        let compare = vec![pb::Compare { key: key.clone(), ..Default::default() }];
+        let mut txn = pb::TxnRequest { compare, ..Default::default() };
+        let content = Excerpt::of(&txn).content();
+        assert_eq!(content, r#"compares:1 success:0 failure:0 key:"/registry/pods/a/b""#);
+
+        let put = pb::PutRequest { key, value: vec![7; 5000].into(), ..Default::default() };
+        txn.success.push(pb::RequestOp { request: Some(pb::request_op::Request::RequestPut(put)) });
+        let memory = Bytes::from(txn.encode_to_vec());
+        let asked = Excerpt::of(&pb::TxnRequest::decode(memory.clone()).unwrap());
+        assert!(memory.is_unique());
+        assert_eq!(
+            asked.content(),
+            r#"compares:1 success:1 failure:0 key:"/registry/pods/a/b" value_size:5000"#
+        );
     }
 
     #[test]

@@ -81,6 +81,7 @@ impl<P: Page> KeyScan<P> {
                         });
                         match read {
                             Ok(pair) => {
+                                cost.bytes += self.page.inflates(&pair) as u64;
                                 self.page.add(&pair);
                                 return true;
                             }

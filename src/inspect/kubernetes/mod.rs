@@ -1,9 +1,24 @@
-//! Recognises the objects that kube-apiserver has stored as protobuf, JSON or CBOR.
+//! Recognises the objects that kube-apiserver has stored as protobuf, JSON or CBOR, compressed or
+//! not. Recognition reads only the few fields that it needs, so it also works for an object that is
+//! too large to [`decode`].
+
+mod fields;
+mod frame;
+mod namespace;
+mod protobuf;
+#[cfg(test)]
+mod tests;
+mod tree;
 
 use prost::Message;
 use quorate_proto::KeyValue;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use serde::{Deserialize, Deserializer};
+
+pub use self::fields::{FieldChange, changed_fields};
+pub(crate) use self::frame::inflated_bytes;
+use self::frame::unpacked;
+pub(crate) use self::namespace::{Filled, is_namespace};
 
 const PROTOBUF: &[u8] = b"k8s\0";
 /// The tag "self-described CBOR".
@@ -98,20 +113,27 @@ fn decoded<T: DeserializeOwned>(value: &[u8]) -> Option<T> {
 }
 
 fn type_meta(value: &[u8]) -> Option<TypeMeta> {
+    let value = unpacked(value)?;
     match value.strip_prefix(PROTOBUF) {
         Some(envelope) => Envelope::decode(envelope).ok()?.type_meta,
-        None => decoded(value),
+        None => decoded(&value),
     }
 }
 
-pub(crate) fn is_encrypted(value: &[u8]) -> bool {
+fn is_encrypted(value: &[u8]) -> bool {
     value.starts_with(b"k8s:enc:")
 }
 
+/// Whether the value is encrypted, or compressed in a way that cannot be read.
+pub(crate) fn is_opaque(value: &[u8]) -> bool {
+    is_encrypted(value) || unpacked(value).is_none()
+}
+
 pub(crate) fn uid(value: &[u8]) -> Option<String> {
+    let value = unpacked(value)?;
     match value.strip_prefix(PROTOBUF) {
         Some(envelope) => ProtobufValue::decode(envelope).ok()?.object?.metadata?.uid,
-        None => Some(decoded::<Object>(value)?.metadata.uid?.0),
+        None => Some(decoded::<Object>(&value)?.metadata.uid?.0),
     }
 }
 
@@ -123,8 +145,24 @@ pub fn is_object(key: &[u8], value: &[u8]) -> bool {
         return is_in_registry || type_meta(value).is_some();
     }
     value.starts_with(PROTOBUF)
+        || value.starts_with(frame::MAGIC)
         || is_encrypted(value)
         || type_meta(value).is_some() && (is_in_registry || uid(value).is_some())
+}
+
+/// Returns an object as kubectl shows it. Returns `None` if the value is no object, or is
+/// encrypted, damaged or too large.
+pub fn decode(key: &[u8], value: &[u8]) -> Option<serde_json::Value> {
+    if !is_object(key, value) {
+        return None;
+    }
+    let value = unpacked(value)?;
+    let object = match (value.strip_prefix(PROTOBUF), value.strip_prefix(CBOR)) {
+        (Some(envelope), _) => protobuf::decode(envelope),
+        (_, Some(cbor)) => tree::from_cbor(cbor),
+        _ => tree::from_json(&value, &tree::Budget::new()),
+    };
+    object.filter(|it| it["kind"].as_str().is_some_and(|kind| !kind.is_empty()))
 }
 
 /// Whether the value is a Secret. The key is checked too, so that a corrupt Secret is still
@@ -135,11 +173,12 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
 
 /// Whether the value is an object with a `deletionTimestamp`.
 pub(crate) fn is_marked(key: &[u8], value: &[u8]) -> bool {
-    if let Some(envelope) = value.strip_prefix(PROTOBUF) {
+    let Some(object) = unpacked(value) else { return false };
+    if let Some(envelope) = object.strip_prefix(PROTOBUF) {
         let metadata = ProtobufValue::decode(envelope).ok().and_then(|it| it.object?.metadata);
         return metadata.is_some_and(|it| it.deletion_timestamp.is_some());
     }
-    decoded::<Object>(value).is_some_and(|it| it.metadata.deletion_timestamp.is_some())
+    decoded::<Object>(&object).is_some_and(|it| it.metadata.deletion_timestamp.is_some())
         && is_object(key, value)
 }
 
@@ -170,48 +209,3 @@ fn resource(key: &[u8]) -> Option<String> {
     }
 }
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_mark_of_deletion_is_found_in_each_encoding_and_only_in_the_metadata() {
-        let cbor = |metadata: &[u8]| {
-            [CBOR, b"\xa3\x44kind\x41W\x4aapiVersion\x44a/v1\x48metadata", metadata].concat()
-        };
-        let json = |rest: &str| format!(r#"{{"apiVersion":"v1","kind":"W",{rest}}}"#).into_bytes();
-        for (value, marked) in [
-            (b"k8s\0\x12\x06\n\x04\x4a\x02\x08\x01".to_vec(), true),
-            (b"k8s\0\x12\x06\n\x04\x42\x02\x08\x01".to_vec(), false),
-            (cbor(b"\xa1\x51deletionTimestamp\x41t"), true),
-            (cbor(b"\xa0"), false),
-            (json(r#""metadata":{"uid":"u","deletionTimestamp":"t"}"#), true),
-            (json(r#""metadata":{"uid":"u","deletionTimestamp":null}"#), false),
-            (json(r#""metadata":{"uid":"u"},"spec":{"deletionTimestamp":"t"}"#), false),
-        ] {
-            let found = (is_object(b"k", &value), is_marked(b"k", &value));
-            assert_eq!(found, (true, marked), "{}", value.escape_ascii());
-        }
-        let pair = KeyValue { value: cbor(b"\xa0").into(), ..Default::default() };
-        assert_eq!(kind(&pair).unwrap(), "W.a");
-        assert!(!is_object(b"k", &json(r#""metadata":{}"#)));
-        let too_deep = cbor(&[0x81; 100_000]);
-        assert!(is_object(b"/registry/w", &too_deep) && !is_object(b"k", &too_deep));
-    }
-
-    #[test]
-    fn kinds_come_from_protobuf_from_json_and_from_the_keys_of_encrypted_values() {
-        let of = |key: &'static str, value: &'static [u8]| {
-            kind(&KeyValue { key: key.into(), value: value.into(), ..Default::default() })
-        };
-        assert_eq!(of("k", b"k8s\0\n\x09\n\x02v1\x12\x03Pod\x12\x01x").unwrap(), "Pod");
-        let custom = br#"{"apiVersion":"a.io/v1","spec":{"kind":"No"},"kind":"Widget"}"#;
-        assert_eq!(of("k", custom).unwrap(), "Widget.a.io");
-        let sealed = b"k8s:enc:aescbc:v1:key:\xff";
-        assert_eq!(of("/registry/secrets/a/b", sealed).unwrap(), "secrets (encrypted)");
-        assert_eq!(of("/registry/a.io/widgets/b", sealed).unwrap(), "widgets.a.io (encrypted)");
-        for other in [&b""[..], b"k8s\0", b"k8s\0\n\x7f", br#"{"kind":"dog"}"#, b"{", b"text"] {
-            assert_eq!(of("k", other), None);
-        }
-    }
-}

@@ -1,6 +1,6 @@
-// Writes the table by which the page decodes the protobuf objects of Kubernetes, and samples for its tests.
+// Writes the table by which ../protobuf.rs decodes the objects of Kubernetes, and samples for its tests.
 //
-//	go run . ../src/kubernetes/schema.json ../test/kubernetes-samples.json
+//	go run . ../schema.json ../samples.json
 //
 // The table comes from struct tags, because protobuf descriptors do not say which fields JSON inlines or omits.
 package main
@@ -44,7 +44,7 @@ var groups = runtime.NewSchemeBuilder(
 	rbac.AddToScheme, resource.AddToScheme, scheduling.AddToScheme, storage.AddToScheme,
 )
 
-// These have a JSON form of their own, for which the page has a rule of the same name.
+// These have a JSON form of their own, for which the decoder has a rule of the same name.
 var special = map[string]bool{
 	"Time": true, "MicroTime": true, "Quantity": true, "IntOrString": true, "FieldsV1": true, "RawExtension": true,
 	"Duration": true,
@@ -85,7 +85,7 @@ func (s *schema) typeOf(t reflect.Type) string {
 	case reflect.String, reflect.Bool:
 		return t.Kind().String()
 	}
-	log.Fatalf("the page has no rule for %v", t)
+	log.Fatalf("the decoder has no rule for %v", t)
 	return ""
 }
 
