@@ -69,7 +69,8 @@ fn children<'a>(before: Option<&'a Value>, after: Option<&'a Value>) -> Vec<Chil
         (Some(Value::Object(_)) | None, Some(Value::Object(_)) | None) => {
             let maps = [before, after].into_iter().flatten().filter_map(Value::as_object);
             let child = |name: &String| {
-                let is_word = name.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
+                let is_word =
+                    name.chars().all(|it| it.is_ascii_alphanumeric() || "-_".contains(it));
                 let step = if is_word { format!(".{name}") } else { format!("[\"{name}\"]") };
                 (step, before.and_then(|it| it.get(name)), after.and_then(|it| it.get(name)))
             };
@@ -98,9 +99,8 @@ fn compare<'a>(
         return;
     }
     // An item that was added or removed reads better on one line than as all its fields.
-    let is_whole_item = (before.is_none() || after.is_none())
-        && path.ends_with(']')
-        && !path.ends_with("\"]");
+    let is_whole_item =
+        (before.is_none() || after.is_none()) && path.ends_with(']') && !path.ends_with("\"]");
     let is_whole = is_whole_item || path.len() > PATH_MAX || BOOKKEEPING.contains(&path.as_str());
     let children = if is_whole { Vec::new() } else { children(before, after) };
     if children.is_empty() {

@@ -19,7 +19,8 @@ const INFLATED_MAX: usize = 1472 << 10;
 
 /// Returns a frame's algorithm, checksum and body.
 fn parts(value: &[u8]) -> Option<(u8, u32, &[u8])> {
-    let (&[algorithm, checksum @ ..], body) = value.strip_prefix(MAGIC)?.split_first_chunk::<5>()?;
+    let (&[algorithm, checksum @ ..], body) =
+        value.strip_prefix(MAGIC)?.split_first_chunk::<5>()?;
     Some((algorithm, u32::from_le_bytes(checksum), body))
 }
 

@@ -208,4 +208,3 @@ fn resource(key: &[u8]) -> Option<String> {
         resource => Some(resource.to_owned()),
     }
 }
-

@@ -4,10 +4,10 @@ use std::cell::Cell;
 use std::fmt;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
+use serde::Deserialize;
 use serde::de::{
     DeserializeSeed, Deserializer, EnumAccess, Error, MapAccess, SeqAccess, VariantAccess, Visitor,
 };
-use serde::Deserialize;
 use serde_json::{Map, Value};
 
 /// The maximum number of values in an object. A few stored bytes can become a map of 600, and a

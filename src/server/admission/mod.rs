@@ -10,4 +10,6 @@ pub mod send_turns;
 pub mod window_memory;
 
 pub use flow::{flow_of, flow_of_user};
-pub use labels::{address_of, client_of, first_key, label_connection, labels_of, limited_client, txn_subject};
+pub use labels::{
+    address_of, client_of, first_key, label_connection, labels_of, limited_client, txn_subject,
+};

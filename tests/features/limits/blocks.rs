@@ -10,11 +10,12 @@ use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::{Ctl, assert_refused, metric, wait_metric, watch_of};
 use crate::compatibility::gateway::http::{Open, post, request, send};
-use crate::kit::login::Session;
+use crate::kit::deadlines::LONG_TTL;
+use crate::kit::login::{Session, login, password, secured_with};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
-use crate::kit::server::{Kind, Member, get, kv, said};
+use crate::kit::server::{Kind, Member, get, kv, op, said};
 
 const BLOCK: &str = "limit add --name stop --address 127.0.0.1 --block --force --for";
 
@@ -26,7 +27,6 @@ async fn a_block_refuses_on_every_api_and_spares_what_must_go_on() {
     let lease = api.grant(600, 0).await.unwrap().id;
     let lock = LockRequest { name: "lock".into(), lease };
     let key = locks.lock(lock.clone()).await.unwrap().into_inner().key;
-    ctl.fails("limit add --address 127.0.0.1 --block --for 1h", "add --force").await;
     for (target, words) in [
         ("--client=", "name a user"),
         ("--address=", "one IP address"),
@@ -36,6 +36,7 @@ async fn a_block_refuses_on_every_api_and_spares_what_must_go_on() {
     ] {
         ctl.fails(&format!("limit add {target} --writes-per-second 0 --for 1h"), words).await;
     }
+    api.put("/stored/health", "").await;
     let revision = api.put("k", "v").await;
     assert_eq!(
         ctl.ok(&format!("{BLOCK} 1h")).await,
@@ -75,6 +76,8 @@ async fn a_block_refuses_on_every_api_and_spares_what_must_go_on() {
     api.put("compact_rev_key", "1").await;
     api.compact(revision).await.unwrap();
     api.range(get("/registry/health")).await.unwrap();
+    api.range(get("/tenant-a/health")).await.unwrap();
+    assert_refused(anyone.get("/stored/health").await, "stop");
     api.health.check(HealthCheckRequest::default()).await.unwrap();
     ctl.ok("endpoint health").await;
 
@@ -98,7 +101,7 @@ async fn a_block_pauses_watches_which_then_go_on_without_a_gap() {
     let mut watching = api.watching();
     watching.created(watch_of("/a/")).await;
     watching.created(watch_of("/b/")).await;
-    ctl.ok("limit add --name stop --prefix /a/ --block --force --for 1h").await;
+    ctl.ok(&format!("{BLOCK} 1h --prefix /a/")).await;
 
     // Deletes pass every rule of a prefix.
     api.delete("/a/k").await;
@@ -152,6 +155,62 @@ async fn a_blocked_client_that_waits_for_a_lock_gets_it_in_its_turn() {
     };
     let both = async { tokio::join!(lock(leases[1]), hand_over) };
     tokio::time::timeout(crate::kit::server::TIMEOUT, both).await.expect("the waiter is told");
+}
+
+/// Go's `concurrency.Mutex` unlocks with a delete, and its `Election` resigns with a transaction.
+#[tokio::test]
+async fn no_limit_refuses_to_give_up_a_leased_key() {
+    let member = Member::start(Kind::Redb).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    let lease = api.grant(LONG_TTL, 0).await.unwrap().id;
+    api.put("plain", "").await;
+    for limit in ["--block", "--writes-per-second 0"] {
+        for key in ["lock/1", "lock/2", "lock/3"] {
+            api.put_leased(key, "", lease).await;
+        }
+        ctl.ok(&format!("limit add --name stop --address 127.0.0.1 {limit} --for 1h")).await;
+        assert_eq!(api.delete("lock/1").await.deleted, 1);
+        let txn = async |success| {
+            let request = pb::TxnRequest { success, ..Default::default() };
+            member.api().kv.txn(request).await.map_err(said)
+        };
+        txn(vec![op::delete("lock/2", "", false)]).await.unwrap();
+        for more in [
+            vec![op::delete("plain", "", false)],
+            vec![op::delete("lock/3", "m", false)],
+            vec![op::delete("lock/3", "", false), op::put("other", "")],
+        ] {
+            assert_refused(txn(more).await, "stop");
+        }
+        ctl.ok("limit remove stop").await;
+    }
+}
+
+#[tokio::test]
+async fn the_logins_of_a_blocked_client_do_not_keep_the_operator_out() {
+    needs::require!(Slow);
+    let (member, _root) = secured_with(Kind::Redb, &["--bcrypt-cost=8"], &[("app", &[])]).await;
+    let ctl = Ctl::at(member.client_port).with("--user=root:root-secret");
+    ctl.ok(&format!("{BLOCK} 1h")).await;
+    let (api, is_full) = (member.api(), tokio::sync::Notify::new());
+    // More logins are under way than the queue holds on any machine.
+    let logins = stream::repeat(()).for_each_concurrent(3000, async |()| {
+        if login(&api, "app", &password("app")).await.is_err() {
+            is_full.notify_one();
+            tokio::time::sleep(std::time::Duration::from_secs(1)).await;
+        }
+    });
+    let operator = async {
+        is_full.notified().await;
+        for _ in 0..3 {
+            login(&member.api(), "root", &password("root")).await.unwrap();
+        }
+        ctl.ok("limit remove stop").await
+    };
+    tokio::select! {
+        () = logins => unreachable!("the logins go on"),
+        _ = operator => {}
+    }
 }
 
 #[test]

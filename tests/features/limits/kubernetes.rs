@@ -5,8 +5,8 @@ use futures_util::future::join_all;
 use serde_json::json;
 use tonic::transport::Endpoint;
 
-use super::example;
 use super::storage::counted;
+use super::{Ctl, example};
 use crate::kit::apiserver::{ApiServer, version};
 use crate::kit::deck::Deck;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -117,5 +117,49 @@ fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
         wait_counted(&cluster, &deck, 0).await;
         create_report(&api, 1000).await.unwrap();
         assert_eq!(cluster.client(0).alarms().await.unwrap(), []);
+    });
+}
+
+#[test]
+fn an_api_server_with_its_own_prefix_outlives_a_block_and_the_advised_rule() {
+    needs::require!(KubeApiserver);
+    rig::run(async {
+        const MAPS: &str = "/api/v1/namespaces/default/configmaps";
+        let deck = Deck::new();
+        let cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
+        let (ctl, flags) = (Ctl::at(cluster.members[0].client_port), ["--etcd-prefix=/tenant-a"]);
+        let api = ApiServer::start(&cluster, &deck, &flags).await;
+        api.wait_for_status("/api/v1/namespaces/default", 200).await;
+        api.wait_for_status("/api/v1/namespaces/kube-system", 200).await;
+        let create = async |api: &ApiServer, name: &str| {
+            api.request("POST", MAPS, Some(&json!({"metadata": {"name": name}}))).await
+        };
+        let flood = Vec::from_iter((0..20).map(|number| format!("flood-{number}")));
+        for name in &flood {
+            assert_eq!(create(&api, name).await.0, 201);
+        }
+
+        for target in ["--prefix /tenant-a/", "--address 127.0.0.1"] {
+            let (code, _, said) =
+                ctl.run(&format!("limit add --name stop {target} --block --force --for 1h")).await;
+            assert!(code == 0 && said.contains("this hits kube-apiserver"), "{target}: {said}");
+            assert_eq!(create(&api, "blocked").await.0, 500);
+            api.ok("GET", "/livez", None).await;
+            ctl.ok("limit remove stop").await;
+        }
+
+        ctl.ok(
+            "limit add --name stop --prefix /tenant-a/configmaps/default/ --max-keys 0 --for 1h",
+        )
+        .await;
+        let (status, refusal) = create(&api, "more").await;
+        assert!(status == 500 && refusal.to_string().contains("limit stop"), "{status} {refusal}");
+        drop(api);
+        let api = ApiServer::start(&cluster, &deck, &flags).await;
+        for name in &flood {
+            api.ok("DELETE", &format!("{MAPS}/{name}"), None).await;
+        }
+        assert_eq!(api.ok("GET", MAPS, None).await["items"], json!([]));
+        assert_eq!(create(&api, "more").await.0, 500);
     });
 }

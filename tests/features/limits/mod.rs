@@ -2,12 +2,15 @@
 //! revoked.
 
 mod blocks;
+mod bystanders;
 mod file;
 mod kubernetes;
 mod measured;
 mod rates;
+mod reach;
 mod rights;
 mod storage;
+mod watches;
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,4 @@
-//! Tests the storage limits `max-bytes` and `max-keys`.
+//! Tests the storage limits `max-bytes`, `max-keys` and `max-history-bytes`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -12,7 +12,7 @@ use quorate_proto::v3lockpb::lock_client::LockClient;
 use seeded::Random;
 use tonic::transport::{Channel, Endpoint};
 
-use super::{Ctl, Rules, assert_refused};
+use super::{Ctl, Rules, assert_refused, example};
 use crate::kit::deadlines::TIMEOUT;
 use crate::kit::login::Session;
 use crate::kit::peers;
@@ -20,7 +20,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::{fill, metric, put_expiring};
-use crate::kit::server::{Member, kv, op, said, span};
+use crate::kit::server::{Kind, Member, kv, op, said, span};
 
 /// Returns what the member has counted for each name under its first rule.
 pub async fn counted(channel: Channel) -> Result<BTreeMap<Vec<u8>, f64>, String> {
@@ -222,4 +222,44 @@ fn members_with_different_rules_and_an_etcd_have_equal_hashes() {
             .await;
         ctl.fails("limit add --client app --block --for 1h", "m2 has not made the change").await;
     });
+}
+
+#[tokio::test]
+async fn the_examples_stop_a_program_that_fills_the_store_with_history() {
+    for (file, hot, rule) in [
+        ("kubernetes.yml", "/registry/configmaps/a/hot", "resources"),
+        ("shared-configuration.yml", "/config/a/hot", "teams"),
+        ("shared-configuration.yml", "hot", "history-without-slash"),
+    ] {
+        let limits = format!("--limits-file={}", example(file).display());
+        let flags = [&limits, "--quota-backend-bytes=16777216"];
+        let member = Member::with_flags(Kind::Redb, &flags).await;
+        let (anyone, value) = (Session::nobody(member.api()), "v".repeat(200_000));
+        let mut puts = 0;
+        let refusal = loop {
+            match anyone.put(hot, &value).await {
+                Ok(()) => puts += 1,
+                refusal => break refusal,
+            }
+        };
+        assert!(puts >= 15, "{puts}");
+        assert_refused(refusal, rule);
+        let revision = member.api().put("/registry/leases/node", "").await;
+        member.api().put("/config/b/key", "").await;
+        member.api().compact(revision).await.unwrap();
+        wait_for("room after the compaction", async || {
+            anyone.put(hot, &value).await.map_err(|it| it.1)
+        })
+        .await;
+    }
+}
+
+#[tokio::test]
+async fn the_list_says_where_history_is_unbounded() {
+    let rules = Rules::new("- {name: team, prefix: /t/, max-bytes: 1Mi}");
+    let member = rules.member(&[]).await;
+    let ctl = Ctl::at(member.client_port);
+    assert!(ctl.ok("limit list").await.contains("can still fill the store under team"));
+    ctl.ok("limit add --prefix / --max-history-bytes 10% --for 1h").await;
+    assert!(!ctl.ok("limit list").await.contains("can still fill"));
 }

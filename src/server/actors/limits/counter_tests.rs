@@ -22,6 +22,7 @@ fn counter_on(bench: &Bench) -> PrefixCounter {
         ("each", "directory"),
         ("max-bytes", "1"),
         ("max-keys", "1"),
+        ("max-history-bytes", "1"),
     ];
     let rule = Rule::parse(&settings, None).unwrap();
     let active = ActiveRule::new(rule, Origin::Trial, Duration::ZERO, &Metrics::new());
@@ -54,6 +55,7 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
     for seed in first..first + 10 {
         let (mut random, mut bench) = (Random::new(seed), Bench::new());
         let (mut counter, mut model) = (counter_on(&bench), BTreeMap::<String, usize>::new());
+        let mut puts = Vec::<(String, usize)>::new();
         for round in 0..400 {
             let key =
                 format!("{}{}", random.pick(&["/r/a/", "/r/b/", "/r/", "/s/"]), random.below(20));
@@ -72,6 +74,7 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
                     ];
                     let success = ops.map(|op| pb::RequestOp { request: Some(op) }).into();
                     bench.apply(Command::Txn(pb::TxnRequest { success, ..Default::default() }));
+                    puts.push((key.clone(), bytes));
                     model.insert(key, bytes);
                 }
                 2 => bench.commit(),
@@ -82,9 +85,11 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
                     // Like a raft snapshot, this removes history that the counter has pinned.
                     bench.shared.pins.lose_below(bench.revision());
                     bench.compact(bench.revision());
+                    puts.clear();
                 }
                 _ => {
                     bench.apply(Command::Put(put(&key, bytes)));
+                    puts.push((key.clone(), bytes));
                     model.insert(key, bytes);
                 }
             }
@@ -94,11 +99,16 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
             }
             while counter.step() && finishes {}
             let (keys, bytes) = (tally(&bench, Measure::Keys), tally(&bench, Measure::Bytes));
+            let history = tally(&bench, Measure::History);
             for name in ["/r/a/", "/r/b/", "/r/"] {
                 let is_in = |key: &str| key.strip_prefix(name).is_some_and(|it| !it.contains('/'));
                 let sizes = model.iter().filter(|(key, _)| is_in(key));
                 let sizes = Vec::from_iter(sizes.map(|(key, bytes)| (key.len() + bytes) as u64));
-                for (tally, exact) in [(&keys, sizes.len() as u64), (&bytes, sizes.iter().sum())] {
+                let written = puts.iter().filter(|(key, _)| is_in(key));
+                let written = written.map(|(key, bytes)| (key.len() + bytes) as u64).sum();
+                for (tally, exact) in
+                    [(&keys, sizes.len() as u64), (&bytes, sizes.iter().sum()), (&history, written)]
+                {
                     let used = tally.used(name.as_bytes());
                     assert!(tally.is_complete() || !finishes);
                     let is_right = if tally.is_complete() { used == exact } else { used <= exact };

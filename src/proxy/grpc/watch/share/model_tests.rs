@@ -549,3 +549,27 @@ fn a_watcher_that_has_not_begun_is_told_no_progress() {
     assert_eq!(count_notified(&mut sharing, 8, 1, false), 2);
     assert_eq!(count_notified(&mut sharing, 8, Reply::NO_WATCHER, false), 1);
 }
+
+/// A member sends a notice for each feed, and none for the stream, while a limit pauses one feed.
+#[test]
+fn a_paused_feed_keeps_progress_only_from_its_own_clients() {
+    let mut sharing = Coalescer::default();
+    sharing.connected();
+    for (stream, watch_id, key) in [(1, 1, "paused"), (2, 2, "b"), (2, 3, "c")] {
+        if key != "c" {
+            sharing.open(stream);
+        }
+        let scope = Arc::new(Scope { key: key.into(), ..Scope::default() });
+        sharing.create(stream, WatchSpec { scope, ..WatchSpec::default() });
+        sharing.response(Response { revision: 5, watch_id, created: true, ..Response::default() });
+    }
+    (1..=2).for_each(|stream| sharing.ask_progress(stream));
+    for (watch_id, expected) in [(2, vec![]), (3, vec![2])] {
+        sharing.response(Response { revision: 9, watch_id, ..Response::default() });
+        let notified = sharing.effects().filter_map(|effect| match effect {
+            Effect::Reply { stream, reply } if reply.kind == ReplyKind::Progress => Some(stream),
+            _ => None,
+        });
+        assert_eq!(Vec::from_iter(notified), expected);
+    }
+}

@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_proto::quoratepb::limits_server::Limits as _;
@@ -15,7 +15,7 @@ use quorate_server::api::grpc::watch::Watch;
 use quorate_sim::operator::{self, Layout, Operator};
 use quorate_sim::world::{COUNTER, Failure};
 use tokio::time::{Instant, sleep, sleep_until};
-use tonic::{Code, Request};
+use tonic::{Code, Request, Status};
 
 use super::{A_WHILE, operate};
 
@@ -214,22 +214,46 @@ fn a_temporary_rule_ends_while_its_member_is_down() {
     });
 }
 
+/// Creates a watcher for each key on one stream. Returns the stream's responses, after the first
+/// one to each.
+async fn watch_keys(
+    operator: &Operator,
+    keys: &[&'static str],
+) -> (Vec<pb::WatchResponse>, impl Stream<Item = Result<pb::WatchResponse, Status>> + Unpin) {
+    let requests = Vec::from_iter(keys.iter().map(|&key| {
+        let create = pb::WatchCreateRequest { key: key.into(), ..Default::default() };
+        Ok(pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) })
+    }));
+    let requests = Request::new(stream::iter(requests).chain(stream::pending()));
+    let opened = operator.world.call(0, async |access| Watch(access).open(requests));
+    let mut responses = opened.await.expect("a stream");
+    (responses.by_ref().take(keys.len()).map(Result::unwrap).collect().await, responses)
+}
+
 #[test]
-fn a_blocked_watch_gets_its_event_when_the_block_ends() {
+fn a_block_of_a_prefix_delays_no_event() {
     alone(async |operator| {
         assert_eq!(put(operator, 0).await, Written(0));
-        let create = pb::WatchCreateRequest { key: "/a/0".into(), ..Default::default() };
-        let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        let requests = Request::new(stream::iter([Ok(create)]).chain(stream::pending()));
-        let opened = operator.world.call(0, async |access| Watch(access).open(requests));
-        let mut responses = opened.await.expect("a stream");
-        assert!(responses.next().await.unwrap().unwrap().created);
-
+        let (_, mut responses) = watch_keys(operator, &["/a/0"]).await;
         add_rule(operator, "block", "true", BLOCK).await;
         let blocked = Instant::now();
         delete(operator, 0).await;
         assert_eq!(responses.next().await.unwrap().unwrap().events.len(), 1);
-        assert_eq!(blocked.elapsed(), BLOCK);
+        assert_eq!(blocked.elapsed(), Duration::ZERO);
+    });
+}
+
+/// The gRPC proxy has the watchers of many clients on one stream.
+#[test]
+fn a_limited_watcher_takes_no_time_of_its_stream() {
+    alone(async |operator| {
+        for (limit, value, refused) in [("block", "true", 40), ("reads-per-second", "1", 0)] {
+            add_rule(operator, limit, value, HOUR).await;
+            let asked = Instant::now();
+            let (created, _) = watch_keys(operator, &[&["/a/0"; 40][..], &["/b"]].concat()).await;
+            assert_eq!(created.iter().filter(|reply| reply.canceled).count(), refused);
+            assert_eq!(asked.elapsed(), Duration::ZERO, "{limit}");
+        }
     });
 }
 
