@@ -9,6 +9,7 @@ use prost::Message;
 use quorate_client::{CallError, ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::response_op::Response;
 
 use crate::apply::{failed_guards, is_refusal, keys, op, reads, transaction};
 use crate::{Change, Error, Inspector, Outcome, Plan};
@@ -48,6 +49,15 @@ fn tree(changes: &[Change], width: usize, depth: u32) -> pb::TxnRequest {
 /// Whether the server has refused the put that stands for a failed guard.
 fn is_invalid_put(error: &CallError) -> bool {
     error.is(ServerError::LeaseNotFound) || error.to_string().ends_with("etcdserver: key not found")
+}
+
+/// Whether the guards held in the transaction and in all that it contains.
+fn has_succeeded(reply: &pb::TxnResponse) -> bool {
+    reply.succeeded
+        && reply.responses.iter().all(|it| match &it.response {
+            Some(Response::ResponseTxn(nested)) => has_succeeded(nested),
+            _ => true,
+        })
 }
 
 /// Builds the transaction of a plan that has changes.
@@ -92,6 +102,11 @@ impl Inspector {
             }
         };
         match reply {
+            Ok(reply) if !has_succeeded(&reply) => {
+                done.uncertain.extend(keys(&plan.changes));
+                done.error =
+                    Some("a guard has failed, and the server may have written the rest".into());
+            }
             Ok(reply) => {
                 for change in &plan.changes {
                     change.count([&mut done.created, &mut done.updated, &mut done.deleted]);

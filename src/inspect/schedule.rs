@@ -30,6 +30,21 @@ pub struct Schedule {
     pub(crate) bytes_max: usize,
 }
 
+impl Schedule {
+    /// Counts the transactions of a plan that has changes.
+    fn count(&self, plan: &Plan) -> u64 {
+        if self.is_atomic {
+            return 1;
+        }
+        let (mut left, mut count) = (ordered(plan), 0);
+        while !left.is_empty() {
+            left.drain(..batch_len(&left, self.keys_max, self.bytes_max));
+            count += 1;
+        }
+        count
+    }
+}
+
 /// Whose `--max-request-bytes` limits a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ByteLimit {
@@ -118,6 +133,9 @@ impl Inspector {
     /// If the plan's temporary file cannot be read.
     pub async fn schedule(&self, plan: &mut Plan, is_atomic: bool) -> Result<Fit, Error> {
         let (mut fit, count) = (Fit::default(), plan.changes.len());
+        let mut schedule =
+            Schedule { transactions: 0, is_atomic, keys_max: BATCH_KEYS, bytes_max: BATCH_BYTES };
+        plan.schedule = Some(schedule);
         let Some(readable) = plan.readable.0.first().filter(|_| count > 0) else { return Ok(fit) };
         let (key, wanted) = (&readable.from, count.min(BATCH_KEYS));
         let keys_max = self.ops_max(key, wanted).await.unwrap_or_else(|failed| {
@@ -162,18 +180,9 @@ impl Inspector {
             _ => {}
         }
 
-        let bytes_max = room.min(BATCH_BYTES);
-        let mut schedule = Schedule { transactions: 1, is_atomic, keys_max, bytes_max };
+        (schedule.keys_max, schedule.bytes_max) = (keys_max, room.min(BATCH_BYTES));
+        schedule.transactions = schedule.count(plan);
         plan.schedule = Some(schedule);
-        if !is_atomic {
-            let mut left = ordered(plan);
-            left.drain(..batch_len(&left, keys_max, bytes_max));
-            while !left.is_empty() {
-                left.drain(..batch_len(&left, keys_max, bytes_max));
-                schedule.transactions += 1;
-            }
-            plan.schedule = Some(schedule);
-        }
         Ok(fit)
     }
 }

@@ -92,11 +92,12 @@ impl Objections {
         let deletes = plan.changes.iter().filter(|it| it.after.is_none()).map(|it| &it.key);
         for (way, keys) in subject.overreaches(deletes) {
             let why = overreach(subject, way, &keys);
-            if way != Overreach::OutsideFolder && demands.max_deletes.is_none() {
+            let leaves_folder = subject.header.is_none() && way != Overreach::KeepsNone;
+            if leaves_folder && demands.strict {
+                self.refusals.push(format!("{why}, or give --max-deletes N in place of --strict"));
+            } else if way != Overreach::OutsideFolder && demands.max_deletes.is_none() {
                 self.refusals.push(format!("{why}, or add --max-deletes N"));
-            } else if way != Overreach::KeepsNone && demands.strict {
-                self.refusals.push(format!("{why}, or drop --strict"));
-            } else if way == Overreach::OutsideFolder {
+            } else if leaves_folder {
                 self.warnings.push(why);
             }
         }
@@ -167,7 +168,7 @@ impl Objections {
                     &format!("the key {}", quoted(key)),
                     bytes,
                     limit,
-                    "shorten its value",
+                    "shorten its value, or name it in --exclude",
                 ),
                 Misfit::Bytes { bytes, limit } => {
                     too_large(&format!("--atomic with {changes}"), bytes, limit, "drop --atomic")

@@ -163,7 +163,7 @@ impl PlanText<'_> {
         let Summary { create, update, delete, .. } = sum;
         out(&format!("{title}: {create} to create, {update} to update, {delete} to delete.\n"))?;
         match plan.schedule.map(|it| it.transactions) {
-            None => {}
+            None | Some(0) => {}
             Some(1) => out("It takes 1 transaction.\n")?,
             Some(count) => out(&format!(
                 "It takes {count} transactions, and clients see the states between them. --atomic \

@@ -252,6 +252,15 @@ fn guessed(head: &[u8]) -> Format {
     }
 }
 
+/// Returns the name of the format that reads a file as one map in braces.
+fn map_format(head: &[u8]) -> Option<&'static str> {
+    Some(match head.strip_prefix(b"{")?.trim_ascii_start() {
+        // YAML would take a comment of JavaScript for a part of the first key.
+        [] | [b'"' | b'}', ..] | [b'/', b'/' | b'*', ..] => "json",
+        _ => "yaml",
+    })
+}
+
 fn parse(
     text: Text<'_>,
     format: Format,
@@ -277,11 +286,8 @@ pub(super) fn read(
     let line = Cell::new(1);
     let text = Text::new(input, &line).map_err(|error| error.to_string())?;
     let format = request.format.unwrap_or_else(|| guessed(text.head()));
-    let map = text.head().strip_prefix(b"{").filter(|_| format == Format::Lines);
-    // Only YAML allows a name without double quotes.
-    let map_format = map
-        .filter(|_| request.format.is_none())
-        .map(|rest| if rest.trim_ascii_start().starts_with(b"\"") { "json" } else { "yaml" });
+    let map_format =
+        map_format(text.head()).filter(|_| request.format.is_none() && format == Format::Lines);
     let (open, exported, has_several_prefixes, exported_at, content) = Default::default();
     let mut checker = Checker {
         request,

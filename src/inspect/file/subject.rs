@@ -83,7 +83,8 @@ impl Subject {
         let rests = Vec::from_iter(rests.filter(|rest| !rest.is_empty()));
         let shared = shared(rests.iter().copied()).unwrap_or_default();
         let separator = separator(&prefix, &rests, shared);
-        let below = &shared[..memchr::memrchr(separator, shared).map_or(0, |at| at + 1)];
+        // The prefix `shop-` may be whole, or lack a variable, as for `shop-eu/a`.
+        let below = &shared[..memchr::memrchr2(separator, b'/', shared).map_or(0, |at| at + 1)];
         let mut entries = HashSet::new();
         if prefix.last().is_some_and(|last| *last != separator) {
             let own = [separator];
@@ -104,10 +105,8 @@ impl Subject {
     /// Returns the first way in which the place of `key`, which has the prefix, does not fit.
     fn misplaced(&self, key: &[u8]) -> Option<Overreach> {
         let rest = &key[self.prefix.len()..];
-        if rest.is_empty() && !is_root(&self.prefix) {
-            return None;
-        }
-        if !self.entries.is_empty() && !self.entries.contains(entry(rest, self.separator)) {
+        let may_be_beside = !rest.is_empty() && !self.entries.is_empty();
+        if may_be_beside && !self.entries.contains(entry(rest, self.separator)) {
             return Some(Overreach::Beside);
         }
         if self.is_moved_to_root {
@@ -156,7 +155,8 @@ mod tests {
         for (prefix, keys, delete, wanted) in [
             ("/shop/", "/shop/a /shop/b", "/shop/db/c", None),
             ("/shop", "/shop/a", "/shop/b", None),
-            ("/shop", "/shop/a", "/shop", None),
+            ("/shop", "/shop/a", "/shop", Some(OutsideFolder)),
+            ("/shop/", "/shop/a", "/shop/", None),
             ("/shop", "/shop/a", "/shop-eu/a", Some(Beside)),
             ("/shop", "/shop/a", "/shopping", Some(Beside)),
             ("/shop", "/shop", "/shop-eu/a", Some(Beside)),
@@ -176,6 +176,8 @@ mod tests {
             ("/", "/shop/a /blog/a", "/wiki/a", None),
             ("/", "/a /b", "/c", None),
             ("/teams/", "/teams/shop/a", "/teams/blog/a", Some(OutsideFolder)),
+            ("/teams/", "/teams/shop/a", "/teams/", Some(OutsideFolder)),
+            ("shop-", "shop-eu/a", "shop-us/a", Some(OutsideFolder)),
             ("teams:", "teams:shop:a", "teams:blog:a", Some(OutsideFolder)),
         ] {
             let found = subject(prefix, prefix, None, keys).misplaced(delete.as_bytes());
@@ -190,6 +192,7 @@ mod tests {
             ("/shop/", "/shop/", "/shop/db/a", "/shop/b", None),
             ("/shop/", "/staging/", "/staging/a", "/staging/b", None),
             ("/shop", "/shop", "", "/shop-eu/a", Some(Beside)),
+            ("/shop", "/shop", "/shop/a", "/shop", None),
             ("/shop/", "/", "/a", "/blog/a", Some(WholeStore)),
             ("/teams/shop/", "/teams/", "/teams/a", "/teams/blog/a", Some(BeyondHeader)),
         ] {

@@ -192,6 +192,7 @@ fn a_slip_in_yaml_is_refused_with_its_key_and_the_cure() {
         assert!(plain(file).unwrap_err().contains("`KEY: VALUE`"), "{file}");
     }
     assert!(plain("{/a: b}").unwrap_err().ends_with("add --format yaml"));
+    assert!(plain("{// note\n\"/a\": 1}").unwrap_err().ends_with("add --format json"));
 }
 
 #[test]

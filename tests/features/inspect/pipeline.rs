@@ -47,6 +47,11 @@ fn a_prune_stays_within_what_its_file_is_about() {
                 user.run(&format!("import - --prune {flags} --dry-run --max-deletes 9"), file, 0);
             }
 
+            // Here `--strict` has the header to check, and leaves the deletes to `--max-deletes`.
+            let all = user.ok("export /shop --format yaml").replace("/shop-eu/a", "/shop/c");
+            assert_refused(&user, "--prune --strict", &all, "1 key beside it").await;
+            user.run("import - --prune --strict --max-deletes 1 --dry-run", &all, 0);
+
             let (db, flags) = ("/shop/db/a: 1\n/shop/db/b: 1\n...\n", "--prune --prefix /shop/");
             let words = "all keys of the file are in \"/shop/db/\", and --prune deletes 2 keys";
             for strict in ["--strict", "--strict --max-deletes 9"] {
@@ -193,7 +198,11 @@ fn the_pipeline_of_the_manual_deletes_only_in_its_folder_and_a_refusal_writes_no
                     stored.extend(random_keys(&mut random, &format!("{parent}{other}")));
                 }
             }
-            stored.push(("/registry/secrets/x".into(), "1".into()));
+            for key in [parent, folder.trim_end_matches('/'), "/registry/secrets/x"] {
+                if random.percent(60) {
+                    stored.push((key.into(), "1".into()));
+                }
+            }
             let before = Store::from_iter(stored.into_iter().map(|(k, v)| (k.into(), v.into())));
             user.ok("del  --prefix");
             user.put_all(&Vec::from_iter(before.clone()), 8).await;
@@ -209,6 +218,10 @@ fn the_pipeline_of_the_manual_deletes_only_in_its_folder_and_a_refusal_writes_no
                 let (unset, short) = (format!("{parent}/"), &folder[..folder.len() - 2]);
                 let slips = [parent, &unset, folder.trim_end_matches('/'), short, "/", ""];
                 prefix = random.pick(&slips).into();
+            }
+            if random.percent(25) {
+                let export = user.ok(&format!("export {folder} --format yaml"));
+                lines.insert(0, export.lines().next().unwrap().into());
             }
             let file = lines.join("\n") + "\n";
             let [review, apply] = [" --dry-run --exit-code", ""].map(|flags| {

@@ -83,6 +83,8 @@ fn a_plan_knows_its_transactions_and_deletes_last_if_the_rest_was_written() {
             let report = user.run("import - -y -w json", &large, 0).0;
             let report: Value = serde_json::from_str(&report).unwrap();
             assert!(report["plan"]["transactions"] == 4 && report["outcome"]["batches"] == 4);
+            let again = user.run("import - -y -w json", &large, 0).0;
+            assert!(again.contains(r#""transactions":0"#), "{again}");
             let words = "the server's --max-request-bytes of 30000";
             assert_refused(&user, "--atomic", &yaml(&numbered("/e", 3, 12_000)), words).await;
             let words = "--max-txn-ops of 6 allows 9";
