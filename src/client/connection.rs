@@ -15,9 +15,9 @@ use bytes::Bytes;
 use h2::client::SendRequest;
 use h2::{Ping, PingPong};
 use http::{HeaderMap, HeaderValue};
-use quorate_net::happy_eyeballs;
 use quorate_net::tls::{TlsError, reason};
 use quorate_net::write_coalescing::coalesce_writes;
+use quorate_net::{happy_eyeballs, status_client};
 use quorate_proto::etcdserverpb::AuthenticateResponse;
 use tokio::io::{AsyncRead, AsyncWrite, DuplexStream};
 use tokio::net::{TcpStream, UnixStream};
@@ -117,19 +117,33 @@ struct Inner {
     windows: Windows,
     suspects: Option<Arc<EndpointHealth>>,
     connector: Option<Connector>,
+    /// See [`Dialer::for_status`].
+    asks_status: bool,
 }
 
 impl Dialer {
     /// Creates a dialer and loads its TLS files.
-    pub fn new(mut options: Options) -> Result<Self, TlsError> {
-        let tls = Tls::new(&options.security, &["h2"])?;
+    pub fn new(options: Options) -> Result<Self, TlsError> {
+        Dialer::of(options, false)
+    }
+
+    /// Creates a dialer that also reaches a member that has restarted, and waits for a quorum. Such
+    /// a member tells its status, and refuses other calls. To other dialers it is silent.
+    pub fn for_status(options: Options) -> Result<Self, TlsError> {
+        Dialer::of(options, true)
+    }
+
+    fn of(mut options: Options, asks_status: bool) -> Result<Self, TlsError> {
+        let protocols: &[_] = if asks_status { &["h2", status_client::PROTOCOL] } else { &["h2"] };
+        let tls = Tls::new(&options.security, protocols)?;
         let pong = options.keep_alive.as_mut().map(|keep_alive| &mut keep_alive.timeout);
         for limit in pong.into_iter().chain([&mut options.dial_timeout]) {
             if limit.is_zero() {
                 *limit = NO_LIMIT;
             }
         }
-        Ok(Dialer(Arc::new(Inner { options, tls, windows: FAST, suspects: None, connector: None })))
+        let (windows, suspects, connector) = (FAST, None, None);
+        Ok(Dialer(Arc::new(Inner { options, tls, windows, suspects, connector, asks_status })))
     }
 
     /// Returns a dialer for streams that are relayed to clients that may stop reading. A stalled
@@ -193,18 +207,18 @@ impl Dialer {
 
     async fn connect(&self, endpoint: &Endpoint) -> Result<Http2Connection, ConnectError> {
         let Options { dial_timeout: limit, keep_alive, .. } = *self.options();
-        let windows = self.0.windows;
+        let settings = settings(self.0.windows, self.0.asks_status);
         let failed =
             |reason: String| ConnectError { endpoint: endpoint.to_string(), reason, login: None };
         let attempt = async {
             if let Some(connector) = &self.0.connector {
-                let begun = begin(connector(), windows, keep_alive, false).await;
+                let begun = begin(connector(), &settings, keep_alive, false).await;
                 return begun.map_err(|error| failed(error.to_string()));
             }
             let stream = reach(endpoint).await;
             let stream = stream.map_err(|error| failed(error.to_string()))?;
             if !self.speaks_tls(endpoint) {
-                let begun = begin(stream, windows, keep_alive, false).await;
+                let begun = begin(stream, &settings, keep_alive, false).await;
                 return begun.map_err(|error| failed(error.to_string()));
             }
             let tls = &self.0.tls;
@@ -213,7 +227,7 @@ impl Dialer {
             let stream = stream.map_err(|error| failed(reason(&error)))?;
             let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
             let certificate = leaf.map(|leaf| Arc::new(leaf.to_vec()));
-            let begun = begin(stream, windows, keep_alive, true).await;
+            let begun = begin(stream, &settings, keep_alive, true).await;
             Ok(Http2Connection { certificate, ..begun.map_err(|error| failed(error.to_string()))? })
         };
         let late = |_| failed(format!("no answer within {} ms", limit.as_millis()));
@@ -248,21 +262,10 @@ pub(super) struct Http2Connection {
     certificate: Option<Arc<Vec<u8>>>,
 }
 
-/// Starts HTTP/2 over `stream` and waits for the server's SETTINGS frame. The wait is needed
-/// because the kernel also accepts connections for a hung process, and a server may reject a client
-/// certificate after the handshake.
-async fn begin<IO>(
-    stream: IO,
-    windows: Windows,
-    keep_alive: Option<KeepAlive>,
-    is_tls: bool,
-) -> Result<Http2Connection, h2::Error>
-where
-    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
-    // Without coalescing, h2 makes a system call for each request of 256 B or more.
-    let (stream, flush_handle) = coalesce_writes(stream);
-    let (sender, mut connection) = h2::client::Builder::new()
+/// Returns the HTTP/2 settings of a connection.
+fn settings(windows: Windows, asks_status: bool) -> h2::client::Builder {
+    let mut builder = h2::client::Builder::new();
+    builder
         .enable_push(false)
         .initial_window_size(windows.stream)
         .initial_connection_window_size(windows.connection)
@@ -275,9 +278,28 @@ where
         .max_local_error_reset_streams(None)
         .max_frame_size(1 << 20)
         // The server's first SETTINGS frame replaces this limit.
-        .initial_max_send_streams(0)
-        .handshake::<_, Bytes>(stream)
-        .await?;
+        .initial_max_send_streams(0);
+    if asks_status {
+        builder.max_concurrent_streams(status_client::PUSHED_STREAMS);
+    }
+    builder
+}
+
+/// Starts HTTP/2 over `stream` and waits for the server's SETTINGS frame. The wait is needed
+/// because the kernel also accepts connections for a hung process, and a server may reject a client
+/// certificate after the handshake.
+async fn begin<IO>(
+    stream: IO,
+    settings: &h2::client::Builder,
+    keep_alive: Option<KeepAlive>,
+    is_tls: bool,
+) -> Result<Http2Connection, h2::Error>
+where
+    IO: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+{
+    // Without coalescing, h2 makes a system call for each request of 256 B or more.
+    let (stream, flush_handle) = coalesce_writes(stream);
+    let (sender, mut connection) = settings.handshake::<_, Bytes>(stream).await?;
     let mut end = None;
     let settled = poll_fn(|cx| {
         if let Poll::Ready(reason) = Pin::new(&mut connection).poll(cx) {
@@ -537,7 +559,8 @@ mod tests {
         let writes = Arc::new(AtomicUsize::new(0));
         let counted = writes.clone();
         let near = InspectWriter::new(near, move |_| _ = counted.fetch_add(1, Ordering::Relaxed));
-        let Http2Connection { sender, .. } = begin(near, FAST, None, false).await.unwrap();
+        let Http2Connection { sender, .. } =
+            begin(near, &settings(FAST, false), None, false).await.unwrap();
         let before = writes.load(Ordering::Relaxed);
         let send = |_| {
             let request = Request::post("http://server/").body(()).unwrap();

@@ -94,7 +94,7 @@ pub async fn run(args: EndpointArgs, globals: &Globals) -> Result<(), Failure> {
             let mut answers = Vec::new();
             let mut failed = false;
             for server in servers {
-                let session = access.session(std::slice::from_ref(&server), wait)?;
+                let session = access.status_session(&server, wait)?;
                 match session.call(methods::STATUS, &pb::StatusRequest {}).await {
                     Ok(status) => answers.push(Status { endpoint: server.text, status }),
                     Err(failure) => failed = missed("status", &server, failure)?.is_some(),
@@ -164,7 +164,7 @@ async fn check(access: &Access, server: Server, wait: Wait) -> Health {
 
 /// Checks that a linearizable read succeeds and that no alarm is raised.
 async fn committed(access: &Access, server: &Server, wait: Wait) -> Result<(), Failure> {
-    let session = access.session(std::slice::from_ref(server), wait)?;
+    let session = access.status_session(server, wait)?;
     let read = pb::RangeRequest { key: "health".into(), ..Default::default() };
     match session.call(methods::RANGE, &read).await {
         // As in etcdctl, a permission error counts as healthy: the request went through consensus.

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, value_parser};
 use http::{HeaderMap, HeaderValue};
-use quorate_client::{Credentials, Endpoint, KeepAlive, Options, Security};
+use quorate_client::{Credentials, Dialer, Endpoint, KeepAlive, Options, Security};
 use quorate_discovery::srv::{self, Domain};
 use quorate_flags::value::size_limit;
 use quorate_flags::{address, shell};
@@ -371,6 +371,15 @@ impl Access {
     pub fn session(&self, servers: &[Server], wait: Wait) -> Result<Session, Failure> {
         let endpoints = servers.iter().map(|server| server.endpoint.clone()).collect();
         Session::new(self.options.clone(), endpoints, self.limits, wait)
+    }
+
+    /// Returns a session that also reaches a member that waits for a quorum.
+    ///
+    /// # Errors
+    /// If a TLS file is invalid.
+    pub fn status_session(&self, server: &Server, wait: Wait) -> Result<Session, Failure> {
+        let (options, endpoints) = (self.options.clone(), vec![server.endpoint.clone()]);
+        Session::with_dialer(Dialer::for_status, options, endpoints, self.limits, wait)
     }
 }
 

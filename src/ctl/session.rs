@@ -5,8 +5,8 @@ use std::time::Duration;
 use bytes::Bytes;
 use prost::Message;
 use quorate_client::{
-    CallError, Client, ClientError, Dialer, Endpoint, Method, Options, Route, Stream, frame,
-    methods,
+    CallError, Client, ClientError, Dialer, Endpoint, Method, Options, Route, Stream, TlsError,
+    frame, methods,
 };
 use tokio::time::{Instant, sleep, sleep_until, timeout, timeout_at};
 
@@ -137,6 +137,20 @@ impl Session {
     /// # Panics
     /// If there is no endpoint.
     pub fn new(
+        options: Options,
+        endpoints: Vec<Endpoint>,
+        limits: Limits,
+        wait: Wait,
+    ) -> Result<Self, Failure> {
+        Session::with_dialer(Dialer::new, options, endpoints, limits, wait)
+    }
+
+    /// Like [`Session::new`], with another constructor of the dialer.
+    ///
+    /// # Errors
+    /// If a TLS file is invalid.
+    pub fn with_dialer(
+        dialer: fn(Options) -> Result<Dialer, TlsError>,
         mut options: Options,
         endpoints: Vec<Endpoint>,
         limits: Limits,
@@ -145,7 +159,7 @@ impl Session {
         if let Wait::Answer(limit) = wait {
             options.call_timeout = Some(limit);
         }
-        let dialer = Dialer::new(options).map_err(|error| Failure::arguments(error.to_string()))?;
+        let dialer = dialer(options).map_err(|error| Failure::arguments(error.to_string()))?;
         Ok(Session { client: Client::new(dialer, endpoints), limits, wait })
     }
 
@@ -254,7 +268,14 @@ impl Session {
         request: &Q,
         rejects_token: fn(&R) -> bool,
     ) -> Result<(Stream<Q, R>, R), Failure> {
-        let is_passing = |error: &_| is_passing(error, true) || matches!(error, CallError::Ended);
+        const INTERNAL: u32 = 13;
+        // As in etcd's client, a watch also outlasts an `Internal` error.
+        let is_watch = method.path() == methods::WATCH.path();
+        let is_passing = |error: &CallError| {
+            is_passing(error, true)
+                || matches!(error, CallError::Ended)
+                || is_watch && error.code() == INTERNAL
+        };
         let mut attempts = self.wait.attempts();
         loop {
             match self.client.open(method, request, rejects_token).await {

@@ -47,6 +47,9 @@ impl MetricsPage {
 /// A cache of clients, keyed by token and endpoints.
 pub struct Connections {
     dialer: Dialer,
+    /// For a single endpoint. A client with several fares better if a member that is not ready stays
+    /// silent.
+    status_dialer: Dialer,
     http: v2::Client,
     /// The oldest first.
     kept: Mutex<Vec<Kept>>,
@@ -73,9 +76,10 @@ impl Connections {
         };
         // Only this client's TLS settings are used: each server gets a copy with its own endpoint.
         let unused = "localhost:0".parse().expect("a valid endpoint");
-        let http = v2::Client::new(&http, vec![unused])?;
+        let http = v2::Client::for_status(&http, vec![unused])?;
         Ok(Connections {
-            dialer: Dialer::new(options)?,
+            dialer: Dialer::new(options.clone())?,
+            status_dialer: Dialer::for_status(options)?,
             http,
             kept: Mutex::default(),
             metrics_urls: Vec::new(),
@@ -126,9 +130,10 @@ impl Connections {
         if kept.len() == CLIENTS_MAX {
             kept.remove(0);
         }
+        let dialer = if endpoints.len() == 1 { &self.status_dialer } else { &self.dialer };
         let dialer = match token {
-            Some(token) => self.dialer.with_token(token.clone()),
-            None => self.dialer.clone(),
+            Some(token) => dialer.with_token(token.clone()),
+            None => dialer.clone(),
         };
         let client = Client::new(dialer, endpoints.to_vec());
         kept.push(Kept { token: token.cloned(), client: client.clone(), since: Instant::now() });

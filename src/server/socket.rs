@@ -13,6 +13,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use quorate_net::status_client::TLS_FIRST_BYTE;
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::CertificateInUse;
 use rustls::pki_types::CertificateDer;
@@ -23,10 +24,6 @@ use tokio_rustls::server::TlsStream;
 use crate::auth::identity::ClientCert;
 use crate::tls::san::{self, Sans};
 use crate::tls::{self, Handshakes};
-
-/// The first byte of a TLS connection: the content type of a handshake record. No HTTP request
-/// begins with it.
-const TLS_FIRST_BYTE: u8 = 0x16;
 
 /// A socket that is being passed between threads, and is not registered with a runtime.
 pub enum DetachedSocket {
@@ -93,12 +90,36 @@ pub enum Socket {
     Unix(UnixStream),
 }
 
-/// A socket whose first byte may have been read already.
+/// A socket whose first bytes may have been read already.
 pub struct PeekedSocket {
-    first: Option<u8>,
+    first: Vec<u8>,
     socket: Socket,
     /// Keeps the client's certificate in the metrics for as long as the connection lasts.
     certificate: Option<CertificateInUse>,
+}
+
+impl From<Socket> for PeekedSocket {
+    fn from(socket: Socket) -> Self {
+        PeekedSocket { first: Vec::new(), socket, certificate: None }
+    }
+}
+
+impl PeekedSocket {
+    /// The bytes that have been peeked at. The next read begins with them.
+    pub fn peeked(&self) -> &[u8] {
+        &self.first
+    }
+
+    /// Waits for more bytes, unless `count` have been peeked at. Returns `None` if the connection
+    /// ends. No byte is lost if the wait is cancelled.
+    pub async fn peek_up_to(&mut self, count: usize) -> Option<()> {
+        if self.first.len() < count {
+            let mut bytes = vec![0; count - self.first.len()];
+            let length = self.socket.read(&mut bytes).await.ok().filter(|length| *length > 0)?;
+            self.first.extend_from_slice(&bytes[..length]);
+        }
+        Some(())
+    }
 }
 
 /// A plaintext or TLS connection.
@@ -210,8 +231,10 @@ impl AsyncRead for PeekedSocket {
         cx: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        if self.first.is_some() && buf.remaining() > 0 {
-            buf.put_slice(self.first.take().as_slice());
+        let count = self.first.len().min(buf.remaining());
+        if count > 0 {
+            buf.put_slice(&self.first[..count]);
+            self.first = self.first[count..].to_vec();
             return Poll::Ready(Ok(()));
         }
         Pin::new(&mut self.socket).poll_read(cx, buf)
@@ -377,11 +400,11 @@ impl Security {
     /// the timeout for the first byte.
     pub async fn open(
         &self,
-        socket: Socket,
+        socket: impl Into<PeekedSocket>,
         remote: RemoteAddr,
         silence: Duration,
     ) -> Option<AcceptedConnection> {
-        let mut io = PeekedSocket { first: None, socket, certificate: None };
+        let mut io = socket.into();
         match self {
             Security::Clear => Some(AcceptedConnection {
                 stream: Stream::Clear(io),
@@ -390,12 +413,8 @@ impl Security {
             }),
             Security::Tls(secured) => secured.accept(io, remote).await,
             Security::Either(secured) => {
-                let first = tokio::time::timeout(silence, io.socket.read_u8()).await;
-                match first {
-                    Ok(Ok(first)) => io.first = Some(first),
-                    Ok(Err(_)) | Err(_) => return None,
-                }
-                if io.first == Some(TLS_FIRST_BYTE) {
+                tokio::time::timeout(silence, io.peek_up_to(1)).await.ok()??;
+                if io.first.first() == Some(&TLS_FIRST_BYTE) {
                     secured.accept(io, remote).await
                 } else {
                     Some(AcceptedConnection {

@@ -42,6 +42,16 @@ impl Client {
         Ok(Client::of(Arc::new(HttpClient::new(options)?), endpoints))
     }
 
+    /// Like [`Client::new`], but also reaches the `/metrics` of a member that waits for a quorum.
+    /// See [`Dialer::for_status`](crate::Dialer::for_status).
+    ///
+    /// # Panics
+    /// If there is no endpoint.
+    pub fn for_status(options: &Options, endpoints: Vec<Endpoint>) -> Result<Self, TlsError> {
+        let protocols = &["http/1.1", quorate_net::status_client::PROTOCOL];
+        Ok(Client::of(Arc::new(HttpClient::offering(options, protocols)?), endpoints))
+    }
+
     fn of(exchange: Arc<HttpClient>, endpoints: Vec<Endpoint>) -> Self {
         assert!(!endpoints.is_empty(), "a client needs an endpoint");
         Client(Arc::new(Inner { exchange, endpoints, current: AtomicUsize::new(0) }))

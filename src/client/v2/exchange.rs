@@ -109,8 +109,16 @@ struct Target {
 
 impl HttpClient {
     pub(super) fn new(options: &Options) -> Result<Self, TlsError> {
+        HttpClient::offering(options, &["http/1.1"])
+    }
+
+    /// `protocols` are the ALPN protocol names.
+    pub(super) fn offering(
+        options: &Options,
+        protocols: &'static [&'static str],
+    ) -> Result<Self, TlsError> {
         Ok(HttpClient {
-            tls: Tls::new(&options.security, &["http/1.1"])?,
+            tls: Tls::new(&options.security, protocols)?,
             authorization: options.credentials.as_ref().map(Credentials::basic),
             dial_timeout: options.dial_timeout,
             call_timeout: options.call_timeout,

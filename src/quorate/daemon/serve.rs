@@ -185,7 +185,7 @@ impl Daemon {
     fn serve_status(&mut self) {
         tracing::warn!(
             hint = "start the other members; if they are lost, see docs/operations/recovery.md",
-            "waiting for a quorum; clients get only the status and health of this member"
+            "waiting for a quorum; this member tells only its status and health"
         );
         let workers = self.client_ports.workers.clone();
         self.client_ports.workers = workers.during_quorum_wait(self.member.clone());

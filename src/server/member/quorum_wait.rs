@@ -22,7 +22,7 @@ impl Member {
 
     /// Begins the wait once a starting member turns out to have no quorum. Does not complete for a
     /// member of a cluster that is still being founded, because deployers take its first answer for
-    /// the end of the founding.
+    /// the end of the founding. Nor does it without fast failover, which keeps etcd's behaviour.
     pub async fn begin_quorum_wait(&self) {
         self.stays_without_leader().await;
         if self.raft_term().0 <= FOUNDING_TERM || !self.limits.fast_failover {

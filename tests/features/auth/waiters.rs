@@ -158,7 +158,8 @@ async fn an_observer_outlives_its_token() {
     held.revoke(1).await;
     held.join(&held.root, 2).await.unwrap().unwrap();
     assert_eq!(next().await, 2);
-    assert_eq!(observe().await.message().await.unwrap(), None, "a new observer needs a token");
+    let late = observe().await.message().await.map_err(said);
+    assert_eq!(late, Err(invalid()), "a new observer needs a token");
 }
 
 /// `ctl lock` and `ctl elect` wait and renew their leases with these streams.

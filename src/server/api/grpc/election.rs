@@ -11,7 +11,7 @@ use quorate_proto::mvccpb::event::EventType;
 use quorate_proto::v3electionpb::election_server;
 use quorate_proto::{etcdserverpb as pb, v3electionpb as election};
 use quorate_telemetry::metrics::Method;
-use tonic::{Request, Response, Status};
+use tonic::{Code, Request, Response, Status};
 
 use super::call::{RequestContext, open_stream, unary};
 use super::concurrency::{Caller, Changes, Queue, WaitOutcome, parse, to_unknown_status};
@@ -245,8 +245,10 @@ impl election_server::Election for Election {
             let next = observer.next().await;
             if let Err(status) = &next {
                 observer.ended = true;
-                // As in etcd, any error except a shutdown ends the stream with `OK`.
-                if Kind::of(status) != Some(Kind::Stopped) {
+                // As in etcd, most errors end the stream with `OK`. But the client has to learn of a
+                // shutdown, and that it needs a new login.
+                if Kind::of(status) != Some(Kind::Stopped) && status.code() != Code::Unauthenticated
+                {
                     tracing::debug!(
                         error = status.message(),
                         "an election can no longer be observed"

@@ -34,7 +34,7 @@ impl Health {
         // wait, as they do in etcd. A health-checking client may have no other endpoint, and
         // `NOT_SERVING` would make it fail its calls at once.
         let is_lasting = member.not_serving_for() >= Some(member.limits().request_timeout);
-        let refuses = member.limits().fast_failover && is_lasting || member.awaits_quorum();
+        let refuses = member.limits().fast_failover && is_lasting;
         if refuses || member.is_stopping() || (self.stops_on_defrag && member.is_defragmenting()) {
             ServingStatus::NotServing
         } else {

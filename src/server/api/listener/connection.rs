@@ -40,8 +40,7 @@ const TLS_PING_INTERVAL: Duration = Duration::from_millis(100);
 /// The timeout for completing the headers of an HTTP/2 request. Well-behaved clients send them in
 /// one piece, and incomplete headers take memory.
 const HTTP2_HEADERS_TIMEOUT: Duration = Duration::from_secs(30);
-/// The grace period for the open calls of a connection that is closed to make room for another,
-/// or to send its client elsewhere.
+/// The grace period for the open calls of a connection that is closed to make room for another.
 const CAPACITY_GRACE: Duration = Duration::from_secs(1);
 
 /// Runs a connection's requests on the thread that the connection belongs to.
@@ -160,8 +159,8 @@ fn end_is_due(
     }
 }
 
-/// Serves a connection until it closes, reaches its maximum age, has to make room for another, is
-/// dismissed, or `stop` is set.
+/// Serves a connection until it closes, reaches its maximum age, has to make room for another, or
+/// `stop` is set.
 pub(super) async fn serve(
     opened: AcceptedConnection,
     served: ListenerServices,
@@ -175,7 +174,7 @@ pub(super) async fn serve(
     let builder = http_builder(&served, &options, tls);
     let rules = rules(&served, &options, tls);
     let dispatcher = Dispatcher::new(served, &opened, account.clone(), kept, quorum_wait);
-    let service = service_fn(|request| dispatcher.clone().dispatch(request));
+    let service = service_fn(move |request| dispatcher.clone().dispatch(request));
     let (stream, flush_handle) = coalesce_writes(opened.stream);
     let stream = ReceiveWindow::new(stream, STREAM_WINDOW, WindowMemory::new(&account));
     let stream =
@@ -186,7 +185,6 @@ pub(super) async fn serve(
         // Poll hyper first, or a shutdown could drop a request that has started to arrive.
         biased;
         ended = drive(connection.as_mut(), &flush_handle, &mut unsent) => return log_end(&account, ended),
-        () = dispatcher.dismissed() => Some(Some(CAPACITY_GRACE)),
         time_left = end_is_due(&options, &account, &mut stop) => time_left,
     };
     let Some(time_left) = time_left else { return };

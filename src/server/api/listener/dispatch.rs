@@ -12,6 +12,7 @@
 //! The audit log needs the keys and the result. So its records are made later: in `run_unary` and
 //! `open_stream`, and in `v2/audit.rs` and `http/audit.rs`.
 
+use std::convert::Infallible;
 use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -22,11 +23,10 @@ use http::{Extensions, HeaderValue, Request, Response, StatusCode, Version, head
 use http_body_util::Either;
 use hyper::body::Incoming;
 use quorate_net::drain_body::DrainOnDrop;
-use tokio::sync::Notify;
 use tower::Service as _;
 
 use super::ListenerServices;
-use super::quorum_wait::{QuorumWait, Treatment, unanswered};
+use super::quorum_wait::{QuorumWait, Treatment, refusal};
 use crate::admission::label_connection;
 use crate::admission::memory_budget::Account;
 use crate::admission::metered_body;
@@ -40,7 +40,7 @@ type Body = Either<
     metered_body::MeteredResponse<axum::body::Body>,
 >;
 /// Boxed, so that a long-lived stream does not keep the memory that was needed to start it.
-type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, h2::Error>>;
+type ResponseFuture = LocalBoxFuture<'static, Result<Response<Body>, Infallible>>;
 
 /// Hands the requests of a connection to the services of its port.
 pub(super) struct Dispatcher {
@@ -53,7 +53,6 @@ pub(super) struct Dispatcher {
     /// Attached to upgrade requests, so that a WebSocket keeps the connection's resources alive.
     kept: ConnectionScoped,
     quorum_wait: Option<QuorumWait>,
-    dismissal: Notify,
 }
 
 impl Dispatcher {
@@ -73,13 +72,7 @@ impl Dispatcher {
         if tls {
             extensions.insert(OverTls);
         }
-        let dismissal = Notify::new();
-        Rc::new(Dispatcher { served, account, tls, extensions, kept, quorum_wait, dismissal })
-    }
-
-    /// Completes when the connection has to close, so that its client uses another endpoint.
-    pub async fn dismissed(&self) {
-        self.dismissal.notified().await;
+        Rc::new(Dispatcher { served, account, tls, extensions, kept, quorum_wait })
     }
 
     /// Admits a request, charges it to its connection, and calls its service. The body has not been
@@ -90,17 +83,10 @@ impl Dispatcher {
         let version = request.version();
         let mut held = None;
         if let Some(wait) = self.quorum_wait.as_ref().filter(|wait| wait.lasts()) {
-            match Treatment::of(&request, for_grpc) {
+            match wait.treatment(&request, for_grpc) {
                 Treatment::Serve => _ = request.extensions_mut().insert(AwaitsQuorum),
                 Treatment::Hold => held = Some(wait.clone()),
-                Treatment::SendOn => {
-                    self.dismissal.notify_one();
-                    return self.refuse(version, status::no_connection().into_http());
-                }
-                Treatment::Reset => {
-                    self.dismissal.notify_one();
-                    return Box::pin(ready(Err(unanswered())));
-                }
+                Treatment::Refuse => return self.refuse(version, refusal(&request).into_http()),
             }
         }
         let headers = metered_body::header_bytes(request.headers());
@@ -121,6 +107,10 @@ impl Dispatcher {
                 let services = services.clone();
                 let request = request.map(|body| metered_body::MeteredRequest::new(body, &account));
                 Box::pin(async move {
+                    if let Some(wait) = held {
+                        // Boxed, so that the wait does not enlarge the future of every call.
+                        Box::pin(wait.ended()).await;
+                    }
                     let response = services.call(request, &self.extensions).await;
                     drop(headers);
                     Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
@@ -137,9 +127,9 @@ impl Dispatcher {
                 let mut router = router.clone();
                 Box::pin(async move {
                     if let Some(wait) = held {
-                        wait.hold().await?;
+                        wait.ended().await;
                     }
-                    let Ok(response) = router.call(request).await;
+                    let response = router.call(request).await?;
                     drop(headers);
                     Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
                         .map(Either::Right))

@@ -43,7 +43,7 @@ use crate::admission::memory_budget::{self, Account, Budget};
 use crate::member::Member;
 use crate::runtime::spawn::task;
 use crate::scheduler::Scheduler;
-use crate::socket::{AcceptedConnection, ConnectionScoped, DetachedSocket, Security};
+use crate::socket::{AcceptedConnection, ConnectionScoped, DetachedSocket, PeekedSocket, Security};
 
 /// How a listener treats its connections.
 #[derive(Clone, Copy, Debug)]
@@ -210,10 +210,11 @@ impl Workers {
                 // boxed, because it needs more memory than an idle connection, and that memory is
                 // then freed afterwards.
                 let opening = Box::pin(async {
-                    let mut opened = security.open(socket, remote, silence).await?;
-                    if let Some(wait) = wait.as_ref().filter(|_| served.grpc.is_some()) {
-                        wait.delay_handshake(&mut opened, silence).await?;
+                    let mut socket = PeekedSocket::from(socket);
+                    if let Some(wait) = &wait {
+                        wait.admit(&mut socket).await?;
                     }
+                    let mut opened = security.open(socket, remote, silence).await?;
                     let Some(bulk) = bulk else { return Some((opened, None)) };
                     let thread = bulk.takes(&mut opened, silence).await?.then_some(bulk.thread);
                     Some((opened, thread))
