@@ -160,7 +160,12 @@ async fn without_members(access: &Access, error: Error) -> Report {
         critical("The cluster refuses these credentials", "Use --user or --cert of a root user.")
     } else {
         let hint = error.hint.as_deref().unwrap_or("Check that the members run.");
-        critical("No member answers", format!("{}. {hint}", error.message))
+        let advice = format!(
+            "{}. {hint} A member that has restarted may be silent while it waits for a quorum: \
+             start the others. If they are lost for good, see docs/operations/recovery.md.",
+            error.message
+        );
+        critical("No member answers", advice)
     };
     let address = |server: &Server| Some(server.client.endpoints().next()?.to_string());
     let answer = "it lists no members";

@@ -15,7 +15,6 @@ use serde::Serialize;
 use crate::Id;
 use crate::access::Access;
 use crate::error::{Code, Error};
-use crate::metrics::Limits;
 use crate::roster::Roster;
 
 /// One member's response.
@@ -215,27 +214,6 @@ impl Overview {
         row.delayed += status.delayed;
         row.warned += status.warned;
         row.limits.iter_mut().zip(&status.uses).for_each(|(limit, used)| limit.add(used));
-    }
-}
-
-/// Returns the value of a rule's setting, as it was typed.
-pub fn setting<'a>(status: &'a pb::LimitStatus, key: &str) -> Option<&'a str> {
-    Some(&status.rule.as_ref()?.settings.iter().find(|setting| setting.key == key)?.value)
-}
-
-/// Notes which of a member's rules only warn, and which block.
-pub(super) fn note_kinds(limits: &mut Limits, rules: &[pb::LimitStatus]) {
-    for rule in rules {
-        let name = setting(rule, "name").unwrap_or_default().trim().to_owned();
-        let is = |key, words: &[&str]| {
-            let value = setting(rule, key).unwrap_or_default().trim();
-            words.iter().any(|word| value.eq_ignore_ascii_case(word))
-        };
-        if is("mode", &["warn"]) {
-            limits.warning.insert(name);
-        } else if is("block", &["true", "yes", "on"]) {
-            limits.blocking.insert(name);
-        }
     }
 }
 

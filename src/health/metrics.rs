@@ -144,7 +144,7 @@ pub(super) struct Limits {
     pub used: BTreeMap<(String, String), f64>,
     /// The Unix time of the last refusal of each rule.
     pub last_refusals: BTreeMap<String, f64>,
-    /// The rules that only warn, and those that block. The metrics do not tell.
+    /// The rules that only warn, and those that block. 0.5.0 does not tell.
     pub warning: BTreeSet<String>,
     pub blocking: BTreeSet<String>,
 }
@@ -156,12 +156,22 @@ impl Limits {
         });
         let refusals = page.named("quorate_limit_last_refusal_timestamp_seconds").iter();
         let refusals = refusals.filter_map(|it| Some((it.label("rule")?.to_owned(), it.value)));
+        // A temporary rule can share its name, and so its series, with a rule of the file.
+        let only_in_mode = |mode| {
+            let infos = page.named("quorate_limit_rule_info");
+            let rules = |has_mode: bool| {
+                let chosen = infos.iter().filter(|it| (it.label("mode") == Some(mode)) == has_mode);
+                BTreeSet::from_iter(chosen.filter_map(|it| Some(it.label("rule")?.to_owned())))
+            };
+            &rules(true) - &rules(false)
+        };
         Limits {
             digest: page.sum("quorate_limit_rules_digest").unwrap_or(0.0) as u32,
             file_unusable: page.sum("quorate_limit_file_unusable") == Some(1.0),
             used: used.collect(),
             last_refusals: refusals.collect(),
-            ..Limits::default()
+            warning: only_in_mode("warn"),
+            blocking: only_in_mode("block"),
         }
     }
 }

@@ -128,11 +128,14 @@ pub(super) fn of_limits(cluster: &Cluster) -> (Vec<Problem>, Vec<String>) {
     }
     let (mut found, mut notes) = (Vec::new(), Vec::new());
     if let Some(title) = limits::difference(&by_digest) {
-        let advice = "A client gets around a limit through a member that lacks it. Give all members \
-                      the same --limits-file, and repeat `limit add` for a new one. etcd enforces none.";
+        let advice = "A client gets around a limit through a member that lacks it. The console's card \
+                      on limits and the command below show who has which rule. Give all members the \
+                      same --limits-file, and repeat `limit add` for a new one. etcd enforces none.";
         found.push(warning(title, advice).command("limit list"));
     }
-    let advice = "See which prefix or client it is. Stop that program or delete its keys, or else raise the limit.";
+    let advice = "See which prefix or client it is: in the console's cards on clients and limits, or \
+                  with the command below. Stop that program or delete its keys, or else raise the \
+                  limit.";
     for ((rule, limit, only_warns), used) in fullest {
         let title = format!("The rule {rule} is at {:.0} % of its {limit}", (100.0 * used).floor());
         match only_warns {
@@ -406,19 +409,21 @@ mod tests {
 
     #[test]
     fn a_rule_that_only_warns_or_blocks_is_a_note() {
-        let mut cluster = sound(
-            3,
-            &format!(
-                "quorate_limit_used_ratio{{limit=\"max-keys\",rule=\"trial\"}} 2\n\
-                 quorate_limit_last_refusal_timestamp_seconds{{rule=\"flood\"}} {NOW}"
-            ),
-        );
-        let counts = |cluster: &Cluster| (of_limits(cluster).0.len(), of_limits(cluster).1.len());
-        assert_eq!(counts(&cluster), (2, 0));
-        let limits = &mut cluster.members[0].metrics.as_mut().unwrap().signs.limits;
-        limits.warning.insert("trial".to_owned());
-        limits.blocking.insert("flood".to_owned());
-        assert_eq!(counts(&cluster), (0, 2));
+        let counts = |modes: &[(&str, &str)]| {
+            let info = |(rule, mode): &(&str, &str)| {
+                format!("quorate_limit_rule_info{{mode=\"{mode}\",rule=\"{rule}\"}} 1\n")
+            };
+            let page = format!(
+                "{}quorate_limit_used_ratio{{limit=\"max-keys\",rule=\"trial\"}} 2\n\
+                 quorate_limit_last_refusal_timestamp_seconds{{rule=\"flood\"}} {NOW}",
+                String::from_iter(modes.iter().map(info))
+            );
+            let (problems, notes) = of_limits(&sound(3, &page));
+            (problems.len(), notes.len())
+        };
+        assert_eq!(counts(&[]), (2, 0));
+        assert_eq!(counts(&[("trial", "warn"), ("flood", "block")]), (0, 2));
+        assert_eq!(counts(&[("trial", "warn"), ("trial", "enforce")]), (2, 0));
     }
 
     #[test]

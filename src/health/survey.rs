@@ -18,7 +18,7 @@ use crate::error::{Code, Error};
 use crate::metrics::Certificate;
 use crate::roster::{Listed, Roster, in_time, view_of};
 use crate::traffic::Traffic;
-use crate::{Cluster, Member, Metrics, Progress, State, Status, View, limits};
+use crate::{Cluster, Member, Metrics, Progress, State, Status, View};
 
 /// The pause before a survey is repeated.
 const SETTLE_PAUSE: Duration = Duration::from_millis(500);
@@ -332,13 +332,6 @@ async fn scrape(access: &Access, server: &Server, id: Id) -> Result<Metrics, NoM
     {
         let (side, r#use) = ("client".to_owned(), "server".to_owned());
         metrics.certificates.push(Certificate { side, r#use, expires: expires as f64 });
-    }
-    // If this call fails, each rule counts as an ordinary one.
-    if metrics.signs.limits.digest != 0 {
-        let call = server.client.call(methods::LIST_LIMITS, &quoratepb::ListLimitsRequest {});
-        if let Ok(reply) = in_time(access, call).await {
-            limits::note_kinds(&mut metrics.signs.limits, &reply.rules);
-        }
     }
     Ok(metrics)
 }

@@ -140,7 +140,7 @@ async fn wait_for_expiry(client: &Client) -> Result<(), Failure> {
         renewals += usize::from(lease.ttl > last);
         last = lease.ttl;
     }
-    Err(refusal("another roll or replace is running")
+    Err(refusal("another roll or replace is running, or an ok-to-stop is taking the lock")
         .hint(format!("it holds the lease {LEASE:016x}; wait for it, or interrupt it")))
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use quorate_client::methods;
 use quorate_health::Member;
-use quorate_health::limits::{Answer, Miss, Overview, setting};
+use quorate_health::limits::{Answer, Miss, Overview};
 use quorate_proto::quoratepb as pb;
 
 use super::observer::Observer;
@@ -47,7 +47,8 @@ pub async fn pass_on(observer: &mut Observer, new: &Member) -> Result<(), Failur
         let duration_ms = status.remaining_ms.max(DURATION_MIN.as_millis() as u64);
         let request = pb::AddLimitRequest { rule: status.rule.clone(), duration_ms };
         let added = observer.target.client_of(&[endpoint]).call(methods::ADD_LIMIT, &request).await;
-        let rule = setting(status, "name").unwrap_or_default();
+        let mut settings = status.rule.iter().flat_map(|rule| &rule.settings);
+        let rule = settings.find(|it| it.key == "name").map_or("", |it| it.value.as_str());
         match added.map_or_else(|failed| failed.error.message(), |reply| reply.save_error) {
             error if error.is_empty() => say(format!("Passed the limit {rule} on to {name}."))?,
             error => warnings.push(format!("{name} may lack the limit {rule}: {error}")),

@@ -9,7 +9,8 @@ pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
     let mut silent = Vec::new();
     for (member, _) in cluster.inside() {
         let Some(signs) = member.metrics.as_ref().map(|metrics| &metrics.signs) else {
-            silent.push(member);
+            // etcd knows of no obstacle, but without metrics only an older version identifies it.
+            silent.extend(member.program().is_none().then_some(member));
             continue;
         };
         let name = member.called();
@@ -24,7 +25,8 @@ pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
         if signs.limits.file_unusable {
             let problem = warning(
                 format!("{name} cannot use its changed limits file"),
-                "Its earlier rules stay in force, but it would not start again. Correct the file.",
+                "Its earlier rules stay in force, but it would not start again. Correct the file: \
+                 the console's card on limits and the command below say what is wrong.",
             );
             evidence.object(problem.command("limit list").of(member));
         }

@@ -74,7 +74,7 @@ impl DamagedDir {
         let record = walpb::Snapshot { index: Some(index), term: Some(term), conf_state };
         let options = WalOptions { prepare_ahead: false, ..options };
         let near = self.newest_snapshot().index();
-        let is_requested = finding.is_rollback() && self.lineage_file().read()?.awaits.is_some();
+        let is_accepted = finding.is_rollback() && self.follows_acceptance(copy)?;
 
         // Record the finding first, because the intermediate states below would look like a healthy
         // member with a short WAL.
@@ -95,12 +95,20 @@ impl DamagedDir {
         }
 
         // The history is evidence against the hardware, which an accepted rollback is not.
-        if !is_requested {
+        if !is_accepted {
             let mut history = history(&*self.disk, &self.data_dir);
             history.0.push((now_s, finding.kind));
             write_durably(&*self.disk, &history_path(&self.data_dir), &history.to_string())?;
         }
         Ok(self.marks().clear(finding.kind)?)
+    }
+
+    /// Whether `copy` is taken because an operator has accepted a rollback: on this member, or only
+    /// on others.
+    fn follows_acceptance(&self, copy: &ReceivedCopy) -> Result<bool, FileError> {
+        let saved = self.lineage_file().read()?;
+        let is_new = |accepted| saved.lineage.rollback != Some(accepted);
+        Ok(saved.awaits.is_some() || copy.lineage.rollback.is_some_and(is_new))
     }
 
     /// Replaces the WAL by one that begins with `record`.

@@ -559,6 +559,8 @@ catalogue! {
     ["Quorate: limits"]
     limit_rules: GaugeVec = "quorate_limit_rules", ["origin"], NONE,
         "Rules in force; origin is file or temporary.";
+    limit_rule_info: GaugeVec = "quorate_limit_rule_info", ["rule", "mode"], NONE,
+        "1 for each rule in force; mode is warn, block, or enforce for any other.";
     limit_digest: Gauge = "quorate_limit_rules_digest", [], NONE,
         "A number that is equal on members with equal rules; 0 without any.";
     limit_file_unusable: Gauge = "quorate_limit_file_unusable", [], NONE,

@@ -44,6 +44,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_audit_requests_refused_total", "tests/features/audit"),
     ("quorate_audit_pending_since_timestamp_seconds", "tests/features/audit"),
     ("quorate_limit_rules", "tests/features/limits/file.rs"),
+    ("quorate_limit_rule_info", "tests/features/migration/doctor.rs"),
     ("quorate_limit_rules_digest", "tests/features/limits/file.rs"),
     ("quorate_limit_file_unusable", "tests/features/limits/file.rs"),
     ("quorate_limit_used_ratio", "tests/features/limits/file.rs"),

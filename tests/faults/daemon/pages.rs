@@ -299,6 +299,7 @@ fn is_of_others(name: &str) -> bool {
         "etcd_http_",
         "quorate_peer_reconnectable",
         "quorate_snapshot_transfer_",
+        "quorate_limit_rule_info",
         "quorate_limit_used_ratio",
         "quorate_limit_requests_total",
         "quorate_limit_last_refusal_",

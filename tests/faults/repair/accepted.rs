@@ -3,6 +3,7 @@
 
 use super::rollback::c_records_progress;
 use super::*;
+use crate::features::migration::doctor::doctor;
 use crate::kit::process::files;
 use crate::kit::rig;
 
@@ -38,10 +39,12 @@ async fn continues_from(cluster: &Cluster, source: Node) {
     for node in [A, B, C] {
         assert_eq!(has(cluster, node, &format!("before-{node}")).await, node <= source);
         assert_eq!(repairs(&cluster.members[node]), usize::from(node != source));
-        // `doctor` and the alerts would advise to check the hardware.
-        let repaired = "quorate_repair_last_timestamp_seconds";
-        assert_eq!(crate::kit::scenario::metric(cluster, node, repaired).await, 0.0);
     }
+}
+
+/// Whether `doctor` advises to check the hardware of a member.
+fn suspects_hardware(cluster: &Cluster) -> bool {
+    doctor(&cluster.client_ports(), "")["problems"].to_string().contains("repaired")
 }
 
 #[test]
@@ -81,6 +84,7 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
         accept(&cluster, B, B).unwrap();
         cluster.heal();
         continues_from(&cluster, B).await;
+        assert!(!suspects_hardware(&cluster));
     });
 }
 
@@ -125,6 +129,7 @@ fn newer_copies_wait_for_the_named_one_that_starts_last() {
         cluster.run_until(B, WAITING).await;
         cluster.run(A);
         continues_from(&cluster, A).await;
+        assert!(!suspects_hardware(&cluster));
         [A, B, C].into_iter().for_each(|node| cluster.kill(node));
         cluster.heal();
         continues_from(&cluster, A).await;
@@ -165,6 +170,7 @@ fn no_checksum_finding_is_cleared() {
         assert_eq!(std::fs::read_to_string(&mark).unwrap(), "a CRC does not match");
         cluster.heal();
         continues_from(&cluster, C).await;
+        assert!(suspects_hardware(&cluster));
 
         // Damage that nothing has found yet.
         for node in [C, B, A] {

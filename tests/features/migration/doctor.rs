@@ -9,6 +9,7 @@ use crate::kit::ports::free_address;
 use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
+use crate::kit::scenario::wait_metric;
 
 /// Returns the report, whose problems have to agree with the exit code.
 pub fn doctor(ports: &[u16], flags: &str) -> Value {
@@ -60,6 +61,13 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
             );
             cluster.kill(0);
             wait_for_problem(first, "", "No member answers");
+
+            // After a power cut, Quorate tells its status, and etcd is silent.
+            cluster.run(0);
+            let text = if program.is_none() { survivor.as_str() } else { "No member answers" };
+            let report = wait_for_problem(first, "--command-timeout=3s", text);
+            let advice = report["problems"][0]["advice"].to_string();
+            assert!(advice.contains("docs/operations/recovery.md"), "{report:#}");
         });
     }
 }
@@ -76,6 +84,9 @@ fn it_reports_although_a_login_needs_the_lost_quorum() {
         let survivor = format!("recover from 127.0.0.1:{},", ports[0]);
         let report = wait_for_problem(&ports, &format!("{ROOT} --command-timeout=2s"), &survivor);
         assert_ne!(report["unchecked"], json!([]));
+        cluster.kill(0);
+        cluster.run(0);
+        wait_for_problem(&ports, &format!("{ROOT} --command-timeout=2s"), &survivor);
     });
 }
 
@@ -203,11 +214,13 @@ fn a_block_and_a_rule_that_only_warns_need_no_action() {
         assert!(!ctl(ports, "put /b/1 v", "").status.success());
         launcher::wait_for("both notes", || {
             let report = doctor(ports, "");
-            assert_eq!(report["problems"], json!([]));
+            assert_eq!(report["problems"], json!([]), "{report:#}");
             let notes = report["notes"].to_string();
             let has_both =
                 notes.contains("trial is at 100 %") && notes.contains("flood has refused");
             if has_both { Ok(()) } else { Err(notes) }
         });
+        must(ports, "limit remove flood");
+        wait_metric(&cluster, 0, "quorate_limit_rule_info", 1.0).await;
     });
 }

@@ -2,6 +2,7 @@
 //! `--hold-cluster-version`.
 
 pub mod doctor;
+mod gauge;
 mod hold;
 mod rehearse;
 mod remedies;

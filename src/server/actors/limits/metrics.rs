@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use quorate_core::backup::UnixMs;
+use quorate_core::limits::Rule;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::state::limiter::{Limiter, Origin, Outcome};
@@ -14,11 +15,26 @@ pub(super) struct Gauges {
     refusals: BTreeMap<String, u64>,
     /// The labels of the series of `limit_used`.
     limits: BTreeSet<(String, &'static str)>,
+    /// The labels of the series of `limit_rule_info`.
+    modes: BTreeSet<(String, &'static str)>,
+}
+
+fn mode_of(rule: &Rule) -> &'static str {
+    match (rule.warns, rule.blocks) {
+        (true, _) => "warn",
+        (false, true) => "block",
+        (false, false) => "enforce",
+    }
 }
 
 impl Gauges {
     pub(super) fn new(metrics: &'static Metrics) -> Self {
-        Gauges { metrics, refusals: BTreeMap::new(), limits: BTreeSet::new() }
+        Gauges {
+            metrics,
+            refusals: BTreeMap::new(),
+            limits: BTreeSet::new(),
+            modes: BTreeSet::new(),
+        }
     }
 
     pub(super) fn show(&mut self, limiter: &Limiter, uptime: Duration, time: UnixMs) {
@@ -28,6 +44,16 @@ impl Gauges {
         metrics.limit_rules.with(&["temporary"]).set((policy.in_force().count() - in_file) as f64);
         metrics.limit_digest.set(f64::from(policy.digest()));
         metrics.limit_file_unusable.set(f64::from(policy.file_error.is_some()));
+
+        let modes = policy.in_force().map(|it| (it.rule.name.clone(), mode_of(&it.rule)));
+        let modes = BTreeSet::from_iter(modes);
+        for (rule, mode) in &modes {
+            metrics.limit_rule_info.with(&[rule, mode]).set(1.0);
+        }
+        for (rule, mode) in self.modes.difference(&modes) {
+            metrics.limit_rule_info.remove(&[rule, mode]);
+        }
+        self.modes = modes;
 
         // A reloaded file can give a rule the name of a temporary rule. The two then share their
         // series.
