@@ -302,6 +302,8 @@ export interface Meta {
 export interface Entry extends Meta {
   key: Bytes;
   value: Bytes;
+  /** The JSON text of a Kubernetes object that is stored as protobuf or CBOR, or compressed. Secrets are not masked. */
+  object: string | null;
 }
 
 /** One level of the tree. Give `revision` for the store in the past. For the next page, pass `next` as `from`, and the reply's revision. */
@@ -359,7 +361,7 @@ export interface Sizes {
 }
 
 /** Fails with "changed" unless the key still has `modRevision`; 0 creates a key that must not exist. The key keeps its lease.
- *  Kubernetes objects (values that begin with "k8s\0" or "k8s:enc:", CBOR objects, and JSON with apiVersion and kind below /registry/) are refused as "invalid", by `delete` too. */
+ *  Kubernetes objects (values that begin with "k8s\0", "\0k8s" or "k8s:enc:", CBOR objects, and JSON with apiVersion and kind below /registry/) are refused as "invalid", by `delete` too. */
 export interface PutRequest {
   key: Bytes;
   value: Bytes;
@@ -471,7 +473,8 @@ export interface UndoRequest extends Pick<PlanOptions, "withLeases" | "unmarked"
 
 /** The first three write. "keep" and "exists" are left out by an option, the others against the request. */
 export type StepAction = "create" | "update" | "delete" | "leased" | "leaseEnded" | "readOnly" | "keep" | "exists";
-export type Warning = "marked" | "deletesObject" | "encrypted" | "revivesLease" | "detachesLease" | "deletesLeased";
+export type Warning =
+  "marked" | "deletesObject" | "encrypted" | "emptyNamespace" | "revivesLease" | "detachesLease" | "deletesLeased";
 
 export interface Step {
   key: Bytes;

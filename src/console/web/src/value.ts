@@ -1,12 +1,20 @@
 // What a value is, and how it is shown and edited.
 
 import { stringify } from "yaml";
-import { type Binary, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
+import type { Entry } from "./api";
+import { type Binary, fromBase64, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
 import { compactJson, indentJson, isJson, isObject, parseExact } from "./json";
-import { CBOR_MAGIC, decodeCbor } from "./kubernetes/cbor";
-import { decodeObject, MAGIC } from "./kubernetes/decode";
+import { CBOR_MAGIC, COMPRESSED_MAGIC, ENCRYPTED_MAGIC, PROTOBUF_MAGIC } from "./kubernetes/magic";
 
 export type Language = "json" | "yaml" | "text" | "hex";
+
+/** A value, with the JSON of its Kubernetes object if the server has decoded one. */
+export interface Stored {
+  value: Binary;
+  object?: string | null;
+}
+
+export const storedOf = ({ value, object }: Entry): Stored => ({ value: fromBase64(value), object });
 
 export interface Shown {
   /** Such as "JSON" or "Kubernetes Pod". */
@@ -20,7 +28,8 @@ export interface Shown {
 }
 
 const MASK = "••••••••";
-const ENCRYPTED = "k8s:enc:";
+/** The fields that say what an object or an item is. They lead, as in a manifest. */
+const LEADING = ["apiVersion", "kind", "name", "namespace", "metadata"];
 
 /** Text for people: control characters other than white space and escape mean that it is not. */
 function readableText(value: Binary): string | null {
@@ -38,6 +47,14 @@ function masked(secret: Record<string, unknown>): Record<string, unknown> {
     copy.metadata = { ...secret.metadata, annotations: hide(secret.metadata.annotations) };
   }
   return copy;
+}
+
+/** The server sends fields in the order of the alphabet. */
+function withNamesFirst(value: unknown): unknown {
+  if (Array.isArray(value)) return value.map(withNamesFirst);
+  if (!isObject(value)) return value;
+  const names = new Set([...LEADING.filter((name) => name in value), ...Object.keys(value)]);
+  return Object.fromEntries([...names].map((name) => [name, withNamesFirst(value[name])]));
 }
 
 function showObject(object: Record<string, unknown>, reveal: boolean): Shown {
@@ -64,29 +81,27 @@ function jsonObject(key: Binary, text: string): Record<string, unknown> | null {
   return key.startsWith("/registry/") || "uid" in object.metadata || object.kind === "Secret" ? object : null;
 }
 
-/** Damaged, or nested too deeply. It may be a Secret. */
+/** Damaged, too large, or nested too deeply. It may be a Secret. */
 function undecodable(value: Binary, reveal: boolean): Shown {
   const text = reveal ? hexDump(value) : MASK;
   return { label: "Kubernetes, not decodable", language: "hex", text, kubernetes: true, secret: true };
 }
 
-export function show(key: Binary, value: Binary, reveal = false): Shown {
+export function show(key: Binary, { value, object }: Stored, reveal = false): Shown {
   const plain = { kubernetes: false, secret: false };
-  if (value.startsWith(ENCRYPTED)) {
+  if (value.startsWith(ENCRYPTED_MAGIC)) {
     return { ...plain, label: "Kubernetes, encrypted", language: "hex", text: hexDump(value), kubernetes: true };
   }
   const text = readableText(value);
   try {
-    if (value.startsWith(MAGIC)) return showObject(decodeObject(value), reveal);
-    if (value.startsWith(CBOR_MAGIC)) {
-      const object = decodeCbor(value);
-      if (isObject(object) && object.apiVersion && object.kind) return showObject(object, reveal);
-      if (key.startsWith("/registry/")) return undecodable(value, reveal);
-    }
+    const decoded = object && withNamesFirst(parseExact(object));
+    if (isObject(decoded)) return showObject(decoded, reveal);
+    if (value.startsWith(PROTOBUF_MAGIC) || value.startsWith(COMPRESSED_MAGIC)) return undecodable(value, reveal);
+    if (value.startsWith(CBOR_MAGIC) && key.startsWith("/registry/")) return undecodable(value, reveal);
     if (text === null) return { ...plain, label: "Binary", language: "hex", text: hexDump(value) };
     if (!isJson(text)) return { ...plain, label: "Text", language: "text", text };
-    const object = jsonObject(key, text);
-    return object ? showObject(object, reveal) : { ...plain, label: "JSON", language: "json", text: indentJson(text) };
+    const parsed = jsonObject(key, text);
+    return parsed ? showObject(parsed, reveal) : { ...plain, label: "JSON", language: "json", text: indentJson(text) };
   } catch {
     return undecodable(value, reveal);
   }
@@ -94,8 +109,9 @@ export function show(key: Binary, value: Binary, reveal = false): Shown {
 
 /** One line about a value of which only the beginning may be known. Of a Kubernetes object it tells only the kind. */
 export function preview(key: Binary, beginning: Binary): string {
-  if (beginning.startsWith(ENCRYPTED)) return "Kubernetes, encrypted";
-  if (beginning.startsWith(MAGIC))
+  if (beginning.startsWith(ENCRYPTED_MAGIC)) return "Kubernetes, encrypted";
+  if (beginning.startsWith(COMPRESSED_MAGIC)) return "Kubernetes, compressed";
+  if (beginning.startsWith(PROTOBUF_MAGIC))
     return `Kubernetes ${/[A-Z][A-Za-z]+/.exec(beginning.slice(8, 100))?.[0] ?? "object"}`;
   if (key.startsWith("/registry/secrets/") || /"kind"\s*:\s*"Secret"/.test(beginning)) return "Kubernetes Secret";
   // A Secret's data comes before its kind.

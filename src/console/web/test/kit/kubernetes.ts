@@ -1,8 +1,7 @@
 // Writes objects as kube-apiserver stores them.
 import { encode as encodeCbor, Token, Type } from "cborg";
 import { type Binary, fromText } from "../../src/bytes";
-import { CBOR_MAGIC } from "../../src/kubernetes/cbor";
-import { MAGIC } from "../../src/kubernetes/decode";
+import { CBOR_MAGIC, PROTOBUF_MAGIC } from "../../src/kubernetes/magic";
 
 const varint = (n: number): Binary =>
   n < 128 ? String.fromCharCode(n) : String.fromCharCode((n % 128) + 128) + varint(Math.floor(n / 128));
@@ -28,7 +27,7 @@ export const entries = (map: Record<string, string | Message>): Message[] =>
   Object.entries(map).map(([key, value]) => ({ 1: key, 2: value }));
 
 export const stored = (apiVersion: string, kind: string, object: Message): Binary =>
-  MAGIC + encode({ 1: { 1: apiVersion, 2: kind }, 2: object });
+  PROTOBUF_MAGIC + encode({ 1: { 1: apiVersion, 2: kind }, 2: object });
 
 /** A Secret that holds the password in its data, and in an annotation as `kubectl apply` leaves it. */
 export function secret(name: string, password: string): Binary {

@@ -2,19 +2,18 @@ import assert from "node:assert/strict";
 import { test } from "node:test";
 import { compactJson, indentJson } from "../../src/json";
 import { withoutBookkeeping } from "../../src/kubernetes/bookkeeping";
-import { decodeObject } from "../../src/kubernetes/decode";
 import { fromDraft, preview, show, toDraft } from "../../src/value";
-import { cbor, secret, stored, widget } from "../kit/kubernetes";
-import samples from "../kubernetes-samples.json";
+import { cbor, secret, widget } from "../kit/kubernetes";
 
-for (const [name, sample] of Object.entries(samples)) {
-  test(`${name} decodes to Kubernetes' own JSON`, () =>
-    assert.deepEqual(decodeObject(atob(sample.stored)), sample.json));
-}
-
-test("an unknown kind shows its metadata, and other fields by number", () => {
-  const { text } = show("/registry/x", stored("example.com/v9", "Widget", { 1: { 1: "w" }, 2: "blue", 3: 7 }));
-  assert.equal(text, "apiVersion: example.com/v9\nkind: Widget\nmetadata:\n  name: w\nfield 2: blue\nfield 3: 7\n");
+test("an object that the server has decoded begins with its names", () => {
+  const object =
+    '{"apiVersion":"v1","data":[{"a":1,"name":"n"}],"kind":"W","metadata":{"generation":7,"name":"w"},"z":2}';
+  const { text, label } = show("/registry/w", { value: "\0k8s", object });
+  assert.equal(label, "Kubernetes W");
+  assert.equal(
+    text,
+    'apiVersion: v1\nkind: W\nmetadata:\n  name: w\n  generation: 7\ndata:\n- name: "n"\n  a: 1\nz: 2\n',
+  );
 });
 
 test("no form of a Secret, whole or cut off, shows its data unasked", () => {
@@ -24,13 +23,16 @@ test("no form of a Secret, whole or cut off, shows its data unasked", () => {
     metadata: { name: "db" },
     data: { password: btoa("hunter2") },
   });
-  for (const value of [secret("db", "hunter2"), json]) {
-    assert.match(show("/other/db", value, true).text, /password: aHVudGVyMg==/);
-    assert.match(show("/other/db", value).text, /password: ••••/);
+  const protobuf = secret("db", "hunter2");
+  for (const value of [protobuf, `\0k8s\0crc4${protobuf}`, json]) {
+    const stored = { value, object: value === json ? null : json };
+    assert.match(show("/other/db", stored, true).text, /password: aHVudGVyMg==/);
+    assert.match(show("/other/db", stored).text, /password: ••••/);
     for (let length = 4; length <= value.length; length++) {
       const part = value.slice(0, length);
       assert.doesNotMatch(preview("/other/db", part), /hunter|aHVud/);
-      if (value !== json || part === json) assert.doesNotMatch(show("/other/db", part).text, /hunter|aHVud|68 75 6e/);
+      if (value !== json || part === json)
+        assert.doesNotMatch(show("/other/db", { value: part }).text, /hunter|aHVud|68 75 6e/);
     }
   }
 });
@@ -38,7 +40,7 @@ test("no form of a Secret, whole or cut off, shows its data unasked", () => {
 test("each kind of value is recognised", () => {
   const resource = '{"apiVersion":"a/v1","kind":"Widget","metadata":{}}';
   const labels = ["12", "{no", "[1]", "\xff", "a\0", "k8s:enc:aescbc:v1:key:\xff", "k8s\0\xff", resource].map(
-    (value) => show("/registry/k", value).label,
+    (value) => show("/registry/k", { value }).label,
   );
   assert.deepEqual(labels, [
     "Text",
@@ -50,7 +52,7 @@ test("each kind of value is recognised", () => {
     "Kubernetes, not decodable",
     "Kubernetes Widget",
   ]);
-  assert.equal(show("/manifests/widget", resource).label, "JSON");
+  assert.equal(show("/manifests/widget", { value: resource }).label, "JSON");
 });
 
 test("indenting JSON changes only white space", () => {
@@ -76,29 +78,28 @@ test("indenting JSON changes only white space", () => {
 
 test("deep nesting stays in proportion", () => {
   const deep = "[".repeat(20_000) + "]".repeat(20_000);
-  assert.ok(show("k", deep).text.length < 100 * deep.length);
+  assert.ok(show("k", { value: deep }).text.length < 100 * deep.length);
 });
 
-test("an object in CBOR is shown as the same in JSON, and other CBOR is binary", () => {
-  const value = cbor(widget("blue"));
-  assert.deepEqual(show("/other/w", value), show("/registry/w", JSON.stringify(widget("blue"))));
-  assert.equal(show("/registry/w", value.slice(0, -1)).label, "Kubernetes, not decodable");
-  assert.equal(show("/other/w", cbor({ a: 1 })).label, "Binary");
+test("CBOR that the server has not decoded is masked only below /registry/", () => {
+  const value = cbor(widget("blue")).slice(0, -1);
+  assert.equal(show("/registry/w", { value }).label, "Kubernetes, not decodable");
+  assert.equal(show("/other/w", { value }).label, "Binary");
 });
 
 test("a Secret in CBOR is masked", () => {
   const value = "\xd9\xd9\xf7\xa3\x44data\xa1\x41p\xd6\x47hunter2\x44kind\x46Secret\x4aapiVersion\x42v1";
-  assert.match(show("/other/db", value, true).text, /p: aHVudGVyMg==/);
-  assert.doesNotMatch(show("/other/db", value).text + preview("/other/db", value), /hunter|aHVud/);
+  const object = '{"apiVersion":"v1","data":{"p":"aHVudGVyMg=="},"kind":"Secret"}';
+  assert.match(show("/other/db", { value, object }, true).text, /p: aHVudGVyMg==/);
+  assert.doesNotMatch(show("/other/db", { value, object }).text + preview("/other/db", value), /hunter|aHVud/);
 });
 
 test("only the bookkeeping in an object's metadata is folded", () => {
   const applied = "kubectl.kubernetes.io/last-applied-configuration";
   const metadata = { annotations: { a: "x\n\ny", [applied]: "{}\n" }, managedFields: [{ a: 1, b: 2 }], name: "w" };
-  const { text } = show(
-    "/registry/w",
-    JSON.stringify({ apiVersion: "v1", kind: "W", metadata, spec: { managedFields: [1] } }),
-  );
+  const { text } = show("/registry/w", {
+    value: JSON.stringify({ apiVersion: "v1", kind: "W", metadata, spec: { managedFields: [1] } }),
+  });
   const end = `      y\n    ${applied}: …\n  managedFields: …\n  name: w\nspec:\n  managedFields:\n  - 1\n`;
   assert.equal(withoutBookkeeping(text).slice(-end.length), end);
 });

@@ -1,7 +1,7 @@
 import type { JSX } from "preact";
 import { useState } from "preact/hooks";
 import type { Top } from "../../api";
-import { type Binary, fromBase64, toText } from "../../bytes";
+import { type Binary, toText } from "../../bytes";
 import { Command } from "../../components/Command";
 import { Card } from "../../components/Page";
 import { Key, Meter } from "../../components/parts";
@@ -9,15 +9,14 @@ import { Await } from "../../components/states";
 import { percent, plural, size } from "../../format";
 import { useCall, useRefresh } from "../../hooks";
 import { useSession } from "../../session";
+import { ranking, SHOWN } from "./ranking";
 import { leaderless } from "./samples";
 
-const SHOWN = 5;
 const ONLY_ROOT = "Only the root role may see this.";
 
 /** The members cut longer names, and a rule for the rest would apply to another client or to none. */
 const NAME_BYTES = 64;
 const FLAGS = { users: "--client", addresses: "--address", prefixes: "--prefix" };
-const FIGURES = ["cost", "requests", "bytes", "watchers", "connections"] as const;
 
 interface Target {
   by: keyof typeof FLAGS;
@@ -32,20 +31,14 @@ function Ranking(props: {
 }): JSX.Element {
   const { title, members, by, choose } = props;
   const total = members.reduce((sum, member) => sum + member.total.cost, 0);
-  const sums = new Map<Binary, Record<(typeof FIGURES)[number], number>>();
-  for (const usage of members.flatMap((member) => member[by])) {
-    const sum = sums.get(fromBase64(usage.name)) ?? { cost: 0, requests: 0, bytes: 0, watchers: 0, connections: 0 };
-    for (const figure of FIGURES) sum[figure] += usage[figure];
-    sums.set(fromBase64(usage.name), sum);
-  }
-  const rows = [...sums].sort(([, a], [, b]) => b.cost - a.cost).slice(0, SHOWN);
+  const rows = ranking(members.flatMap((member) => member[by]));
   return (
     <div class="ranking">
       <h3>{title}</h3>
       {rows.length === 0 && <p class="muted">No requests.</p>}
-      {rows.map(([name, { cost, requests, bytes, watchers, connections }]) => (
+      {rows.map(({ name, cost, requests, bytes, watchers, connections }) => (
         <div key={name}>
-          {name === "" ? <span class="muted">none</span> : <Key name={name} />}
+          {name === "" ? <span class="muted">{by === "prefixes" ? "no key" : "none"}</span> : <Key name={name} />}
           <span class="muted small">
             {plural(requests, "request")} · {size(bytes)}
             {watchers > 0 && ` · ${plural(watchers, "watcher")}`}

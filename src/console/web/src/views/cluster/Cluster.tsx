@@ -153,10 +153,10 @@ export function ClusterView(): JSX.Element {
               ))}
             </Table>
           </Card>
-          <Charts samples={samples.value} members={cluster.members} />
-          <Maintenance cluster={cluster} />
           <Clients />
           <Limits />
+          <Charts samples={samples.value} members={cluster.members} />
+          <Maintenance cluster={cluster} />
         </>
       )}
     </Page>

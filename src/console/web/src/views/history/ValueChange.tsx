@@ -1,25 +1,25 @@
 import type { JSX } from "preact";
 import { useMemo, useState } from "preact/hooks";
 import type { Source } from "../../api";
-import { type Binary, fromBase64, toBase64 } from "../../bytes";
+import { type Binary, toBase64 } from "../../bytes";
 import { call, Failure } from "../../client";
 import { Comparison, Viewer } from "../../components/Code";
 import { Reveal } from "../../components/Reveal";
 import { Await } from "../../components/states";
 import { useLoad } from "../../hooks";
 import { withoutBookkeeping } from "../../kubernetes/bookkeeping";
-import { type Draft, show } from "../../value";
+import { type Draft, type Stored, show, storedOf } from "../../value";
 import { describe } from "./source";
 
 /** Null: the key did not exist. Undefined: that revision is compacted. */
-type Side = Binary | null | undefined;
+type Side = Stored | null | undefined;
 
-async function read(name: Binary, source: Source, abort: AbortSignal): Promise<Binary | null> {
+async function read(name: Binary, source: Source, abort: AbortSignal): Promise<Stored | null> {
   const key = toBase64(name);
   const { entry } = await ("moment" in source
     ? call("backup/get", { key, ...source }, abort)
     : call("get", { key, ...source }, abort));
-  return entry && fromBase64(entry.value);
+  return entry && storedOf(entry);
 }
 
 function ignoreCompacted(error: unknown): undefined {
@@ -37,10 +37,7 @@ export function Sides({
 }): JSX.Element {
   const [revealed, setRevealed] = useState(false);
   const [unfolded, setUnfolded] = useState(false);
-  const [a, b] = useMemo(
-    () => sides.map((side) => (typeof side === "string" ? show(name, side, revealed) : null)),
-    [sides, revealed],
-  );
+  const [a, b] = useMemo(() => sides.map((side) => (side ? show(name, side, revealed) : null)), [sides, revealed]);
   const nothing: Draft = { language: "text", text: "" };
   const fold = (side: Draft): Draft =>
     side.language === "yaml" ? { ...side, text: withoutBookkeeping(side.text) } : side;
@@ -55,7 +52,7 @@ export function Sides({
   const label = (i: 0 | 1): string => (sides[i] === null ? `${labels[i]}: no such key` : labels[i]);
   let note = "";
   if (sides[0] === undefined) note = "The value before this one is compacted.";
-  else if (sides[0] === sides[1]) note = "The value is the same.";
+  else if (sides[0]?.value === sides[1]?.value) note = "The value is the same.";
   else if (secret && !revealed) note = "Masked values may differ.";
   else if (a && a.text === b?.text) note = "The values differ only in white space or encoding.";
   else if (a?.text.includes("\r\n") !== b?.text.includes("\r\n") && a && b)

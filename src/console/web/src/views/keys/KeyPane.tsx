@@ -2,7 +2,7 @@ import { Download, FileX } from "lucide-preact";
 import type { JSX } from "preact";
 import { useEffect, useMemo, useState } from "preact/hooks";
 import type { Entry } from "../../api";
-import { type Binary, fromBase64, hexDump, printable, toArray, toBase64, toText } from "../../bytes";
+import { type Binary, hexDump, printable, toArray, toBase64, toText } from "../../bytes";
 import { Viewer } from "../../components/Code";
 import { CopyButton } from "../../components/Command";
 import { Facts, LeaseLink, Segments } from "../../components/parts";
@@ -13,7 +13,7 @@ import { useCall } from "../../hooks";
 import { separator } from "../../separator";
 import { editing } from "../../session";
 import { href } from "../../url";
-import { type Draft, show } from "../../value";
+import { type Draft, type Stored, show, storedOf } from "../../value";
 import { useWatch } from "../../watch";
 import { EditKey, unsaved } from "./EditKey";
 import { readRoute } from "./LocalCopy";
@@ -27,10 +27,11 @@ function download(key: Binary, value: Binary): void {
   URL.revokeObjectURL(link.href);
 }
 
-function Value({ name, value }: { name: Binary; value: Binary }): JSX.Element {
+function Value({ name, stored }: { name: Binary; stored: Stored }): JSX.Element {
+  const { value } = stored;
   const [revealed, setRevealed] = useState(false);
   const [form, setForm] = useState<"decoded" | "stored" | "hex">("decoded");
-  const shown = useMemo(() => show(name, value, revealed), [name, value, revealed]);
+  const shown = useMemo(() => show(name, stored, revealed), [name, stored, revealed]);
   const text = useMemo(() => toText(value), [value]);
   const masked = shown.secret && !revealed;
   const forms: [typeof form, string][] = [
@@ -75,14 +76,14 @@ interface Props {
 }
 
 function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }): JSX.Element {
-  const value = useMemo(() => fromBase64(entry.value), [entry.value]);
+  const stored = useMemo(() => storedOf(entry), [entry.value, entry.object]);
   const wanted = editing.value && !revision;
-  const kubernetes = useMemo(() => wanted && show(name, value).kubernetes, [wanted, value]);
+  const kubernetes = useMemo(() => wanted && show(name, stored).kubernetes, [wanted, stored]);
   return (
     <>
       <Facts
         facts={{
-          Size: size(value.length),
+          Size: size(stored.value.length),
           Version: count(entry.version),
           "Create revision": count(entry.createRevision),
           "Mod revision": (
@@ -102,7 +103,7 @@ function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }):
       {wanted && !kubernetes ? (
         <EditKey name={name} entry={entry} onWrite={onWrite} />
       ) : (
-        <Value name={name} value={value} />
+        <Value name={name} stored={stored} />
       )}
     </>
   );

@@ -52,7 +52,7 @@ export function Result({ outcome, restricted, scope, planning }: Props): JSX.Ele
       >
         {marked > 0 && `Kubernetes will delete ${plural(marked, "object")} with a deletionTimestamp again. `}
         {encrypted > 0 &&
-          `${plural(encrypted, "encrypted object")} may have a deletionTimestamp and be deleted again: check with kubectl. `}
+          `${plural(encrypted, "encrypted or unreadable object")} may have a deletionTimestamp and be deleted again: check with kubectl. `}
         {restricted && "Keys that you may not read were not checked. "}
         {revision !== null && `The last write has revision ${count(revision)}.`}
       </Notice>

@@ -9,6 +9,7 @@ import { More } from "../../components/parts";
 import { Await, ErrorNotice } from "../../components/states";
 import { count } from "../../format";
 import { useAction, useLoad } from "../../hooks";
+import { type Stored, storedOf } from "../../value";
 import { ChangeRow } from "../history/Changes";
 import { Sides } from "../history/ValueChange";
 import type { Planning, Shown } from "./planning";
@@ -28,7 +29,8 @@ const ACTIONS: Record<StepAction, [badge: string, whyLeftOut?: string]> = {
 const WARNINGS: Record<Warning, string> = {
   marked: "Marked for deletion",
   deletesObject: "Kubernetes object",
-  encrypted: "Encrypted",
+  encrypted: "Encrypted or unreadable",
+  emptyNamespace: "Without its objects",
   revivesLease: "With its lease",
   deletesLeased: "Has a lease",
   detachesLease: "Loses its lease",
@@ -39,9 +41,9 @@ const MORE_ROWS = 200;
 
 /** From the kept plan, so a compaction does not matter. */
 function Values({ plan, step }: { plan: Plan; step: Step }): JSX.Element {
-  const values = useLoad([plan.plan, step], async (abort): Promise<[string | null, string | null]> => {
+  const values = useLoad([plan.plan, step], async (abort): Promise<[Stored | null, Stored | null]> => {
     const { current, target } = await call("plan/values", { plan: plan.plan, key: step.key }, abort);
-    return [current && fromBase64(current.value), target && fromBase64(target.value)];
+    return [current && storedOf(current), target && storedOf(target)];
   });
   return (
     <Await loaded={values}>

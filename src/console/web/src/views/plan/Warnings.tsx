@@ -70,9 +70,18 @@ export function Warnings({
       {ticked("encrypted") > 0 && (
         <Notice
           tone="warning"
-          title={`${plural(ticked("encrypted"), "encrypted Kubernetes object")} cannot be checked`}
+          title={`${plural(ticked("encrypted"), "encrypted or unreadable Kubernetes object")} cannot be checked`}
         >
           Kubernetes deletes an object again if it has a <code>deletionTimestamp</code>. Check with kubectl afterwards.
+        </Notice>
+      )}
+      {ticked("emptyNamespace") > 0 && (
+        <Notice
+          tone="warning"
+          title={`This brings back ${plural(ticked("emptyNamespace"), "Kubernetes namespace")} empty`}
+        >
+          Its objects were deleted in earlier revisions. To restore them too, see "Bring back a Kubernetes namespace" in
+          docs/inspect.md.
         </Notice>
       )}
       {plan.conflict > 0 && (
