@@ -133,6 +133,11 @@ pub trait Page {
 
     fn add(&mut self, pair: &KeyValue);
 
+    /// Returns the number of bytes that [`Page::add`] may inflate, which count as work.
+    fn inflates(&self, _: &KeyValue) -> usize {
+        0
+    }
+
     /// Adds `keys` to a directory's count. May be called several times for the same directory.
     fn add_directory(&mut self, prefix: &[u8], keys: u64);
 }
@@ -278,6 +283,10 @@ impl Page for SizesPage {
             });
             *sums = (sums.0 + 1, sums.1 + bytes);
         }
+    }
+
+    fn inflates(&self, pair: &KeyValue) -> usize {
+        if self.request.kinds { kubernetes::inflated_bytes(&pair.value) } else { 0 }
     }
 
     fn add_directory(&mut self, _: &[u8], _: u64) {

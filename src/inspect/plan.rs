@@ -127,18 +127,24 @@ impl<'a> Planner<'a> {
         if let Some(reason) = self.obstacle(&change).await? {
             return self.skip(change.key, reason);
         }
+        let mut unmarked_revision = 0;
         for risk in change.risks() {
             let mut warning = Warning::new(&change.key, risk);
             if risk == Risk::Marked
                 && let Some((revision, value)) = self.last_unmarked(&change).await?
             {
+                unmarked_revision = revision;
                 warning.unmarked_revision = revision;
                 // Use the change's lease, because the lease of the older value has not been
                 // checked.
                 warning.unmarked = Some(Box::new(Value { lease: change.lease(), ..value }));
             }
-            if risk == Risk::EmptyNamespace && change.restores_mark() {
-                warning.unmarked_revision = self.last_unmarked(&change).await?.map_or(0, |it| it.0);
+            if risk == Risk::EmptyNamespace {
+                // A file brings back what it lists, and may follow one that had the objects.
+                if self.origin == Origin::File {
+                    continue;
+                }
+                warning.unmarked_revision = unmarked_revision;
             }
             self.bytes += warning.memory();
             self.plan.warnings.push(warning);

@@ -10,9 +10,9 @@ use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::manual;
 use crate::kit::process::BINARY;
-use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
+use crate::kit::rig::{self, wait_for};
 
 const MAPS: &str = "/api/v1/namespaces/test/configmaps";
 const FIRST: &str = "/api/v1/namespaces/test/configmaps/m000";
@@ -159,6 +159,146 @@ fn a_deleted_crd_comes_back_with_its_objects() {
         let restored = api.wait_for_status(&format!("{WIDGETS}/w"), 200).await;
         assert_eq!(restored["metadata"]["uid"], widget["metadata"]["uid"]);
         assert_eq!(api.ok("GET", &path, None).await["metadata"]["deletionTimestamp"], Value::Null);
+    });
+}
+
+/// The collections that [`fill_namespace`] fills, itself or through the controllers.
+const NAMESPACED: [(&str, &str); 7] = [
+    ("/api/v1", "configmaps"),
+    ("/api/v1", "secrets"),
+    ("/api/v1", "services"),
+    ("/api/v1", "serviceaccounts"),
+    ("/apis/apps/v1", "deployments"),
+    ("/apis/apps/v1", "replicasets"),
+    ("/api/v1", "pods"),
+];
+
+/// Waits until a namespace has `pods` pods. Returns the identity and the content of its objects.
+async fn objects_of(api: &ApiServer, namespace: &str, pods: usize) -> Vec<Value> {
+    wait_for("the pods of the namespace", || async {
+        let mut objects = Vec::new();
+        for (group, resource) in NAMESPACED {
+            let path = format!("{group}/namespaces/{namespace}/{resource}");
+            let items = api.pages(&path, 100).await.concat();
+            if items.len() != if resource == "pods" { pods } else { 1 } {
+                return Err(format!("{path} has {} objects", items.len()));
+            }
+            objects.extend(items.iter().map(|it| {
+                let metadata = &it["metadata"];
+                json!([metadata["uid"], metadata["deletionTimestamp"], it["spec"], it["data"]])
+            }));
+        }
+        Ok(objects)
+    })
+    .await
+}
+
+async fn fill_namespace(api: &ApiServer, namespace: &str) -> Vec<Value> {
+    api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": namespace}}))).await;
+    let labels = json!({"app": "web"});
+    let pod = json!({"containers": [{"name": "web", "image": "web:1"}]});
+    let template = json!({"metadata": {"labels": labels}, "spec": pod});
+    let deployment =
+        json!({"replicas": 2, "selector": {"matchLabels": labels}, "template": template});
+    for ((group, resource), mut object) in [
+        (NAMESPACED[0], json!({"data": {"color": "red"}})),
+        (NAMESPACED[1], json!({"stringData": {"password": "hush"}})),
+        (NAMESPACED[2], json!({"spec": {"ports": [{"port": 80}]}})),
+        (NAMESPACED[4], json!({"spec": deployment})),
+    ] {
+        object["metadata"] = json!({"name": "web"});
+        api.ok("POST", &format!("{group}/namespaces/{namespace}/{resource}"), Some(&object)).await;
+    }
+    objects_of(api, namespace, 2).await
+}
+
+/// Follows the steps of docs/inspect.md, in one revision and in many.
+#[test]
+fn a_deleted_namespace_comes_back_with_its_objects() {
+    needs::require!(KubeApiserver, Program("kube-controller-manager"));
+    rig::run(async {
+        let deck = Deck::new();
+        let options = Options { is_direct: true, ..deck.options() };
+        let cluster = Cluster::start(Program::from_env(), 1, options).await;
+        let api = ApiServer::start(&cluster, &deck, &["--etcd-compaction-interval=0"]).await;
+        let _controllers = api.start_controllers(
+            &deck,
+            "namespace,garbagecollector,serviceaccount,deployment,replicaset",
+        );
+        let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
+        let port = cluster.client_ports()[0];
+        let flags = [shows(&deck.ca, &files), ctl_timeouts().into()].concat().join(" ");
+        let ctl = format!("{BINARY} ctl --endpoints=https://127.0.0.1:{port} {flags}");
+        let shell = |line: &str| {
+            let mut command = Command::new("sh");
+            command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());
+            command.current_dir(deck.path()).arg("-c").arg(line.replace("quorate ctl", &ctl));
+            let output = crate::kit::ctl::run(command, "y\n");
+            assert!(output.status.success(), "{line}: {output:?}");
+            String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+        };
+
+        // Each name begins with the one before, so a filter that is too wide would show.
+        let names = ["team", "team-b", "team-b-kept"];
+        let mut before = Vec::new();
+        for name in names {
+            before.push(fill_namespace(&api, name).await);
+        }
+        for name in &names[..2] {
+            api.ok("DELETE", &format!("/api/v1/namespaces/{name}"), None).await;
+        }
+        let kept = "/api/v1/namespaces/team-b-kept/configmaps/web";
+        let changed = json!({"metadata": {"name": "web"}, "data": {"color": "blue"}});
+        let changed = api.ok("PUT", kept, Some(&changed)).await;
+
+        for (name, before) in names[..2].iter().zip(before) {
+            let path = format!("/api/v1/namespaces/{name}");
+            api.wait_for_status(&path, 404).await;
+            let step = |words: &str, changes: &[(&str, &str)]| {
+                let line = manual::command("Bring back a Kubernetes namespace", words, changes);
+                line.replace("team-billing", name)
+            };
+            let history = shell(&step("history", &[]));
+            let revisions = |text: &str| -> Vec<i64> {
+                text.lines().filter_map(|it| it.split_whitespace().next()?.parse().ok()).collect()
+            };
+            let (until_mark, _) =
+                history.split_once("+metadata.deletionTimestamp").expect(&history);
+            let intact = revisions(until_mark).last().unwrap() - 1;
+            let undo = shell(&format!("quorate ctl undo {} --dry-run", revisions(&history)[0]));
+            assert!(undo.contains("1 Kubernetes namespace empty"), "{undo}");
+            assert!(undo.contains(&format!("revision {intact} has its objects")), "{undo}");
+
+            shell(&step("export", &[("1276", &intact.to_string())]));
+            shell(&step("grep", &[]));
+            if *name == "team" {
+                let report = shell(&step("--atomic", &[]));
+                assert!(report.contains("9 created, 0 updated"), "{report}");
+                assert_eq!(objects_of(&api, name, 2).await, before);
+            } else {
+                let in_parts = step("--exclude", &[]) + " --max-request-bytes=4096";
+                wait_for("nothing to write", || async {
+                    let report = shell(&in_parts);
+                    report.contains("0 to create, 0 to update").then_some(()).ok_or(report)
+                })
+                .await;
+                shell(&step("--only-missing", &[]));
+                // The garbage collector may still delete a pod, which then gets a replacement.
+                let owners = NAMESPACED.len() - 1;
+                assert_eq!(objects_of(&api, name, 2).await[..owners], before[..owners]);
+            }
+            assert_eq!(api.ok("GET", &path, None).await["status"]["phase"], "Active");
+
+            // The controllers take up the restored objects.
+            let scale = format!("/apis/apps/v1/namespaces/{name}/deployments/web/scale");
+            let three = json!({"metadata": {"name": "web"}, "spec": {"replicas": 3}});
+            api.ok("PUT", &scale, Some(&three)).await;
+            objects_of(&api, name, 3).await;
+            let key = format!("/registry/deployments/{name}/web");
+            let diff = shell(&format!("quorate ctl diff {key} --rev {intact}"));
+            assert!(diff.contains("Deployment)\n    ~spec.replicas: 2 -> 3\n"), "{diff}");
+        }
+        assert_eq!(api.ok("GET", kept, None).await, changed);
     });
 }
 

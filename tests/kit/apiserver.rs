@@ -12,7 +12,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2::{SendRequest, handshake};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use pki::Leaf;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::timeout;
 
@@ -31,7 +31,7 @@ pub struct ApiServer {
     connection: SendRequest<Full<Bytes>>,
     port: u16,
     _process: Process,
-    _dir: Directory,
+    dir: Directory,
 }
 
 /// Prints the end of the log if the test fails.
@@ -96,9 +96,29 @@ impl ApiServer {
         let (connection, driver) =
             handshake(TokioExecutor::new(), TokioIo::new(stream)).await.unwrap();
         tokio::spawn(driver);
-        let server = ApiServer { connection, port, _process: process, _dir: dir };
+        let server = ApiServer { connection, port, _process: process, dir };
         server.wait_for_status("/readyz", 200).await;
         server
+    }
+
+    /// Starts a kube-controller-manager with these controllers, as the administrator. The test
+    /// needs `Program("kube-controller-manager")`.
+    pub fn start_controllers(&self, deck: &Deck, controllers: &str) -> Process {
+        let (path, server) = (self.dir.0.path(), format!("https://127.0.0.1:{}", self.port));
+        let cluster = json!({"server": server, "certificate-authority": deck.ca});
+        let config = json!({
+            "apiVersion": "v1",
+            "kind": "Config",
+            "clusters": [{"name": "test", "cluster": cluster}],
+            "users": [{"name": "test", "user": {"token": TOKEN}}],
+            "contexts": [{"name": "test", "context": {"cluster": "test", "user": "test"}}],
+            "current-context": "test",
+        });
+        fs::write(path.join("kubeconfig"), config.to_string()).unwrap();
+        let mut command = Command::new(needs::path("kube-controller-manager"));
+        command.env_clear().current_dir(path).arg(format!("--controllers={controllers}"));
+        command.args(["--kubeconfig=kubeconfig", "--secure-port=0", "--leader-elect=false"]);
+        Process::spawn(command, &path.join("controllers.log"))
     }
 
     async fn send(

@@ -5,9 +5,10 @@
 
 const MARK: &str = "<!-- tested -->";
 
-const PAGES: [&str; 12] = [
+const PAGES: [&str; 13] = [
     include_str!("../../docs/backup.md"),
     include_str!("../../docs/files.md"),
+    include_str!("../../docs/inspect.md"),
     include_str!("../../docs/operations/members.md"),
     include_str!("../../docs/operations/migration.md"),
     include_str!("../../docs/operations/network.md"),

@@ -24,20 +24,18 @@ fn single(Base64(key): Base64) -> Result<Bytes, Error> {
 
 pub fn entry(row: KeyValue) -> Value {
     // The page reads JSON itself.
-    let object = (!row.value.starts_with(b"{")).then(|| kubernetes::decode(&row.key, &row.value));
-    let mut entry = json!({
+    let is_json = row.value.starts_with(b"{");
+    let object = if is_json { None } else { kubernetes::decode(&row.key, &row.value) };
+    json!({
         "key": Base64(row.key),
         "value": Base64(row.value),
+        // It is sent as text, so that the page can keep large integers exact.
+        "object": object.map(|it| it.to_string()),
         "createRevision": row.create_revision,
         "modRevision": row.mod_revision,
         "version": row.version,
         "lease": Id::lease(row.lease),
-    });
-    if let Some(object) = object.flatten() {
-        // It is sent as text, so that the page can keep large integers exact.
-        entry["object"] = object.to_string().into();
-    }
-    entry
+    })
 }
 
 /// Reads a key at `revision`, and also returns the store's current revision.

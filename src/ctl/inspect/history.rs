@@ -84,7 +84,9 @@ impl Table<'_> {
             let neighbour = revisions[at + 1..].iter().find_map(value).or(self.newer.as_ref());
             let object = self.object(revision, revisions.get(at + 1).or(older), keys);
             text += &self.line(revision, *time, keys, neighbour, object.as_ref());
-            object.inspect(|object| object.write(&mut text, FIELD_INDENT));
+            if let Some(object) = object {
+                object.write(&mut text, FIELD_INDENT);
+            }
             self.newer = value(revision).cloned().or(self.newer.take());
         }
         text

@@ -46,6 +46,10 @@ impl ObjectChange {
         // were asked for.
         if !sides.contains(&None) || has_secret && writer.show_secrets {
             changed_fields(&before, &after).iter().for_each(|field| change.add(field));
+            // A write can change only the encoding or the lease.
+            if change.lines.is_empty() {
+                change.lines.push((' ', "no field differs".into()));
+            }
         }
         Some(change)
     }

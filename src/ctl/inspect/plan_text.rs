@@ -58,11 +58,9 @@ fn explained(risk: Risk, count: u64) -> String {
             "this restores {objects} with a deletionTimestamp, which Kubernetes deletes again \
              within seconds"
         ),
-        Risk::Encrypted => {
-            format!(
-                "{objects} cannot be checked for a deletionTimestamp, being encrypted or unreadable"
-            )
-        }
+        Risk::Encrypted => format!(
+            "{objects} cannot be checked for a deletionTimestamp, being encrypted or unreadable"
+        ),
         Risk::EmptyNamespace => format!(
             "this brings back {} empty, without the objects that were in it. For those, see \
              docs/inspect.md, \"Bring back a Kubernetes namespace\"",

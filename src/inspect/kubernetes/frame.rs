@@ -80,6 +80,17 @@ pub(super) mod tests {
         [object.to_vec(), sealed(STORED, object), sealed(DEFLATE, &body(object.len(), object))]
     }
 
+    /// The frames are from `TestDecodesPinnedFrames` of k8s.io/apiserver 0.38.
+    #[test]
+    fn the_frames_that_kubernetes_writes_are_unpacked() {
+        assert_eq!(*unpacked(b"\0k8s\0\x51\xbe\x28\x0ehello").unwrap(), *b"hello");
+        let deflated = b"\0k8s\x01\x3c\x0c\x8d\x99\x80\x01\xbc\xc7\xb1\x09\x00\x30\x08\x04\xc0\x55\
+            \xb2\x40\xc8\x4e\xc1\xaf\x44\x14\x5e\x0b\xb7\x77\x0b\xcb\xd3\xfa\xb8\x6c\x26\xec\x85\
+            \xcb\xd9\xf6\x04\x00\x00\xff\xff";
+        assert_eq!(unpacked(deflated).unwrap(), b"kube-system/pod ".repeat(8));
+        assert_eq!(inflated_bytes(deflated), 128);
+    }
+
     #[test]
     fn only_an_intact_frame_within_the_bound_is_unpacked() {
         let large = vec![b'x'; INFLATED_MAX + 1];

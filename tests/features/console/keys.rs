@@ -102,6 +102,7 @@ async fn kubernetes_objects_are_counted_by_kind_and_are_read_only() {
             ("/registry/pods/default/a", &b"k8s\0\x0a\x09\x0a\x02v1\x12\x03Pod"[..]),
             ("/registry/secrets/default/a", b"k8s:enc:aescbc:v1:key:"),
             ("/registry/a.io/toys/a", br#"{"apiVersion":"a.io/v1","kind":"Toy"}"#),
+            ("/compressed", b"\0k8s\0\x51\xbe\x28\x0ehello"),
             ("/w", b"\xd9\xd9\xf7\xa2\x44kind\x41W\x4aapiVersion\x42v1"),
         ] {
             let put = pb::PutRequest { key: key.into(), value: value.into(), ..Default::default() };
@@ -113,18 +114,35 @@ async fn kubernetes_objects_are_counted_by_kind_and_are_read_only() {
             assert_eq!(page.refused("delete", delete).await, "400 invalid");
             assert_eq!(page.entry(key).await["value"], b64(value));
         }
+        for (key, object) in [
+            ("/registry/pods/default/a", json!(r#"{"apiVersion":"v1","kind":"Pod"}"#)),
+            ("/w", json!(r#"{"apiVersion":"v1","kind":"W"}"#)),
+            ("/registry/secrets/default/a", Value::Null),
+        ] {
+            assert_eq!(page.entry(key).await.get("object"), Some(&object), "{key}");
+        }
         let kinds = page.ok("du", json!({ "prefix": "", "by": "kind" })).await;
         assert_eq!(
             texts(&kinds["groups"], "name"),
             ["Toy.a.io", "secrets (encrypted)", "Pod", "W"]
         );
 
-        let plan = page.ok("undo/plan", json!({ "revision": 2, "last": 5 })).await;
-        assert_eq!(column(&plan["steps"], "warnings"), vec![json!(["deletesObject"]); 4]);
+        let revert =
+            json!({ "key": "", "prefix": true, "to": { "revision": 1 }, "deleteNewer": true });
+        let plan = page.ok("revert/plan", revert).await;
+        assert_eq!(plan["warnings"]["deletesObject"], 5);
+        assert_eq!(column(&plan["steps"], "warnings"), vec![json!(["deletesObject"]); 5]);
+        assert_eq!(
+            page.refused("plan/apply", json!({ "plan": plan["plan"] })).await,
+            "400 invalid"
+        );
+
+        let plan = page.ok("undo/plan", json!({ "revision": 2, "last": 6 })).await;
+        assert_eq!(column(&plan["steps"], "warnings"), vec![json!(["deletesObject"]); 5]);
         let mut apply = json!({ "plan": plan["plan"] });
         assert_eq!(page.refused("plan/apply", apply.clone()).await, "400 invalid");
         apply["deleteObjects"] = true.into();
-        assert_eq!(page.ok("plan/apply", apply).await["deleted"], 4);
+        assert_eq!(page.ok("plan/apply", apply).await["deleted"], 5);
     }
 }
 

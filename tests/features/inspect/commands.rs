@@ -79,7 +79,7 @@ async fn check_texts(user: &User) {
      a: 1
     -b: 2
     +b: 3
-+ /app/pods/web  (15 B, binary)
++ /app/pods/web  (15 B, Pod)
 ";
     assert_eq!(user.ok("diff / --prefix --rev 2 --to-rev 5"), diff[1..]);
     assert_eq!(

@@ -5,6 +5,7 @@ mod commands;
 mod file;
 mod late_prev_kv;
 mod model;
+mod objects;
 mod pipeline;
 mod revert;
 mod revision_times;

@@ -16,6 +16,8 @@ export function cluster(check: Check): void {
     await tab.sees(/expires in 300 days/);
     if (etcd) await tab.sees("Only Quorate members report this", ".card:has-text('Costliest clients')");
     else await tab.sees("root", ".ranking");
+    const inOrder = ".card:has-text('Costliest clients') ~ .card:has-text('Limits') ~ * .chart";
+    assert.ok((await tab.page.locator(inOrder).count()) > 0);
   });
 
   check("a costly client has a command that limits it, and the rule is shown", async (context) => {

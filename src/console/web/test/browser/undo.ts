@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import type { Locator } from "playwright-core";
 import type { Cluster } from "../kit/cluster";
-import { cbor, widget } from "../kit/kubernetes";
+import { cbor, stored, widget } from "../kit/kubernetes";
 import type { Tab } from "../kit/page";
 import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
@@ -135,6 +135,20 @@ export function undo(check: Check): void {
     await tab.sees(/^Reverted 1 key/);
     assert.equal(await cluster.get(key), undefined);
   });
+
+  check(
+    "a plan says that a namespace comes back empty, and a revert asks before it deletes one",
+    async ({ tab, cluster }) => {
+      const key = "/registry/namespaces/team";
+      const created = await cluster.put(key, stored("v1", "Namespace", { 1: { 1: "team" }, 3: { 1: "Active" } }));
+      await tab.go("revert", { key, rev: created - 1, "delete-newer": true });
+      await tab.sees("This deletes 1 Kubernetes object");
+      await tab.go("undo", { rev: await cluster.deletePrefix(key) });
+      await tab.sees("This brings back 1 Kubernetes namespace empty");
+      await tab.sees("phase: Active");
+    },
+    { once: true },
+  );
 
   check(
     "a key beyond the first thousand can be unticked, and stays so in a new plan",
