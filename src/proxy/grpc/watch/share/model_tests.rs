@@ -546,8 +546,9 @@ fn a_watcher_that_has_not_begun_is_told_no_progress() {
     sharing.ask_progress(1);
     assert_eq!(count_notified(&mut sharing, 7, 1, false), 1);
     assert_eq!(count_notified(&mut sharing, 7, Reply::NO_WATCHER, false), 0);
-    assert_eq!(count_notified(&mut sharing, 8, 1, false), 2);
-    assert_eq!(count_notified(&mut sharing, 8, Reply::NO_WATCHER, false), 1);
+    // The notice of the only feed goes to both watchers, and answers the request too.
+    assert_eq!(count_notified(&mut sharing, 8, 1, false), 3);
+    assert_eq!(count_notified(&mut sharing, 8, Reply::NO_WATCHER, false), 0);
 }
 
 /// A member sends a notice for each feed, and none for the stream, while a limit pauses one feed.
