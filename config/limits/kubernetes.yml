@@ -5,8 +5,8 @@
 # that waits here holds a place in the API server. Use API Priority and Fairness for rates.
 
 # No resource, and no API group of custom resources, takes more than a quarter of the store.
-# A controller that updates objects in a loop takes another quarter, and then waits for the next
-# compaction, which the API server runs every five minutes.
+# A controller that updates objects in a loop takes another quarter, and then waits until the
+# API server has compacted that history, for up to ten minutes.
 - name: resources
   prefix: /registry/
   each: directory
@@ -24,3 +24,8 @@
   prefix: /registry/events/
   max-bytes: 10%
   max-history-bytes: 10%
+
+# All keys outside /registry/. If your API server has another --etcd-prefix, write that above.
+- name: others
+  prefix: ""
+  max-history-bytes: 25%

@@ -297,7 +297,7 @@ impl Ledger {
         self.history_cursor = read_changes(store, values, from, |_, key, bytes| {
             for tally in &mut tallies {
                 if let Some(name) = tally.scope.name_of(key) {
-                    tally.change(name, 0, bytes.unwrap_or(0));
+                    tally.change(name, 0, tally.scope.amount(bytes));
                 }
             }
         })?;

@@ -27,7 +27,7 @@ pub use ledger::{Ledger, Tally, stored_bytes};
 pub use rates::{Buckets, WAIT_MAX};
 pub use refusal::{Excess, Refusal};
 pub use rule::{Each, Measure, Rule, RuleError, digest};
-pub use storage::{Growth, Put, Reservations, Scope};
+pub use storage::{Growth, Put, REVISION_BYTES, Reservations, Scope};
 
 /// The most rules in a file, and the most temporary rules.
 pub const RULES_MAX: usize = 100;

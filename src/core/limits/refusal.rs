@@ -50,7 +50,7 @@ impl fmt::Display for Refusal<'_> {
         }
         let advice = match measure {
             Measure::Bytes | Measure::Keys => "delete keys there",
-            Measure::History => "write less until the next compaction",
+            Measure::History => "write less until a compaction frees it",
             Measure::Watches => "cancel watches",
             _ => "slow down",
         };

@@ -11,6 +11,9 @@ use smallvec::SmallVec;
 use super::demand::directory;
 use super::{Each, Excess, Measure, Rule, Tally};
 
+/// What a put adds to the history besides its key and value: the store's own fields and row key,
+/// for that revision and for the delete that may follow it.
+pub const REVISION_BYTES: u64 = 128;
 /// The multiple of a limit up to which overwrites may grow existing values.
 const OVERWRITE_SHARE: f64 = 1.25;
 /// An upper bound for the bytes that Kubernetes adds when it marks an object for deletion.
@@ -74,7 +77,11 @@ impl Scope {
     /// Returns how much a key of this size counts towards the limit. `None` stands for a key that
     /// does not exist.
     pub(super) fn amount(&self, bytes: Option<u64>) -> u64 {
-        bytes.map_or(0, |bytes| if self.measure.is_bytes() { bytes } else { 1 })
+        bytes.map_or(0, |bytes| match self.measure {
+            Measure::Keys => 1,
+            Measure::History => bytes + REVISION_BYTES,
+            _ => bytes,
+        })
     }
 
     /// Returns how much `puts` add to each name. Their keys must be distinct.

@@ -10,12 +10,12 @@ use quorate_proto::v3lockpb::{LockRequest, UnlockRequest};
 
 use super::{Ctl, assert_refused, metric, wait_metric, watch_of};
 use crate::compatibility::gateway::http::{Open, post, request, send};
-use crate::kit::deadlines::LONG_TTL;
+use crate::kit::deadlines::{LONG_TTL, stays_pending};
 use crate::kit::login::{Session, login, password, secured_with};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
-use crate::kit::server::{Kind, Member, get, kv, op, said};
+use crate::kit::server::{Kind, Member, get, kv, op, said, span};
 
 const BLOCK: &str = "limit add --name stop --address 127.0.0.1 --block --force --for";
 
@@ -184,6 +184,43 @@ async fn no_limit_refuses_to_give_up_a_leased_key() {
         }
         ctl.ok("limit remove stop").await;
     }
+}
+
+#[tokio::test]
+async fn a_blocked_contender_of_a_library_learns_its_turn_and_nothing_else() {
+    let member = Member::start(Kind::Redb).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    let lease = api.grant(LONG_TTL, 0).await.unwrap().id;
+    api.put("data/k", "").await;
+    let first = api.put_leased("lock/1", "", lease).await;
+    let start_revision = api.put_leased("lock/2", "", lease).await;
+    ctl.ok(&format!("{BLOCK} 1h")).await;
+    let last_created = |key, end| pb::RangeRequest {
+        max_create_revision: first,
+        limit: 1,
+        sort_target: pb::range_request::SortTarget::Create.into(),
+        ..span(key, end)
+    };
+    assert_eq!(api.range(last_created("lock/", "lock0")).await.unwrap().kvs.len(), 1);
+    for (key, end) in [("data/", "data0"), ("lock/", "\0")] {
+        assert_refused(api.range(last_created(key, end)).await, "stop");
+    }
+
+    let watcher = |key: &'static str, start_revision| pb::WatchCreateRequest {
+        key: key.into(),
+        start_revision,
+        ..Default::default()
+    };
+    let (mut waiter, mut other) = (api.watching(), api.watching());
+    waiter.created(watcher("lock/1", start_revision)).await;
+    // A start in the future gives no exemption.
+    other.created(watcher("data/later", start_revision + 2)).await;
+    api.delete("lock/1").await;
+    assert_eq!(waiter.next().await.events.len(), 1);
+    ctl.ok(&format!("{BLOCK} 1h --prefix data/l")).await;
+    api.put("k", "").await;
+    other.progress().await;
+    assert!(stays_pending(other.next()).await, "a paused watcher gets no progress");
 }
 
 #[tokio::test]

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_core::command::Command;
-use quorate_core::limits::{Measure, NAMES_MAX, Rule, Tally};
+use quorate_core::limits::{Measure, NAMES_MAX, REVISION_BYTES, Rule, Tally};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_telemetry::metrics::Metrics;
@@ -105,7 +105,8 @@ fn the_sums_are_never_too_high_and_end_equal_to_the_model() {
                 let sizes = model.iter().filter(|(key, _)| is_in(key));
                 let sizes = Vec::from_iter(sizes.map(|(key, bytes)| (key.len() + bytes) as u64));
                 let written = puts.iter().filter(|(key, _)| is_in(key));
-                let written = written.map(|(key, bytes)| (key.len() + bytes) as u64).sum();
+                let written =
+                    written.map(|(key, bytes)| (key.len() + bytes) as u64 + REVISION_BYTES).sum();
                 for (tally, exact) in
                     [(&keys, sizes.len() as u64), (&bytes, sizes.iter().sum()), (&history, written)]
                 {

@@ -21,6 +21,7 @@ use tonic::Status;
 
 use super::WatchHub;
 use crate::state::limiter::{Holder, Policy, WatchTicket};
+use crate::state::shared::PublishedState;
 
 /// How long a paused watcher waits for its user to regain read permission.
 pub const GRACE: Duration = Duration::from_secs(30);
@@ -38,9 +39,9 @@ pub struct Permit {
     holder: Arc<Holder>,
     /// Whether the watcher needs its user's read permission. False if authentication was disabled.
     is_checked: bool,
-    /// Whether limits pause the watcher. The watcher of a lock waiter is exempt, or all
-    /// waiters queued behind it would stall.
+    /// Whether limits pause the watcher. Those of the member's own lock service are exempt.
     is_limited: bool,
+    start_revision: i64,
     /// When the watcher is cancelled, unless its user regains read permission.
     deadline: Option<Uptime>,
     /// When a rate lets the watcher begin.
@@ -55,11 +56,23 @@ impl Permit {
         holder: Arc<Holder>,
         is_checked: bool,
         is_limited: bool,
+        start_revision: i64,
         turn: Option<Uptime>,
         ticket: WatchTicket,
     ) -> Self {
-        Permit { holder, is_checked, is_limited, deadline: None, turn, waits: false, ticket }
+        let (deadline, waits) = (None, false);
+        Permit { holder, is_checked, is_limited, start_revision, deadline, turn, waits, ticket }
     }
+}
+
+/// Whether a watcher of the single `key` may wait for a lock: the key has a lease, or has been
+/// deleted since the watcher's start. No limit pauses it, or all waiters behind it would stall.
+fn awaits_unlock(state: &PublishedState, key: &[u8], start: i64) -> bool {
+    let is_deleted = || {
+        let last = state.store.last_change(key, i64::MAX);
+        start > 0 && last.is_some_and(|(at, is_tombstone)| is_tombstone && at.main >= start)
+    };
+    state.leases.lease_of(key).is_some() || is_deleted()
 }
 
 /// The auth store and the policy that all permits were last checked against.
@@ -128,14 +141,19 @@ impl WatchHub {
             permit.deadline = None;
             permit.turn.take_if(|turn| *turn <= now);
             let has_room = permit.ticket.take_room();
+            let is_stopped = !has_room || policy.blocks_watch(client, Operation::read(key, end));
             permit.waits = !has_room || permit.turn.is_some();
-            if permit.is_limited
-                && (!has_room || policy.blocks_watch(client, Operation::read(key, end)))
-            {
+            let is_held = permit.is_limited && (is_stopped || permit.turn.is_some()) && {
+                let (state, start) = (self.shared.published.load(), permit.start_revision);
+                // A member that lags may not know the key's lease yet.
+                permit.waits |= end.is_empty() && start > state.store.revision();
+                !(end.is_empty() && awaits_unlock(&state, key, start))
+            };
+            if is_held && is_stopped {
                 // Pause without pinning history: a rule can last for days, and must not delay
                 // compaction.
                 self.hub.pause(stream, id, false);
-            } else if permit.turn.is_some() {
+            } else if is_held {
                 self.hub.pause(stream, id, true);
             } else {
                 self.hub.resume(stream, id);

@@ -135,7 +135,7 @@ impl Rig {
         let request =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(prefix("k"))) };
         let (permit, room) =
-            (Some(Permit::new(holder, true, true, None, ticket)), oneshot::channel().0);
+            (Some(Permit::new(holder, true, true, 0, None, ticket)), oneshot::channel().0);
         let stream = StreamId(stream);
         self.hub.do_send(StreamRequest {
             stream,

@@ -79,7 +79,9 @@ async fn judge(
         crate::access::Authorize::check(txn, access.member.limits().txn_ops_max)?;
     }
     let member = &access.member;
-    if exempt::reads_lock_queue(request) || exempt::checks_health(&member.published(), &all) {
+    if exempt::reads_lock_queue(&member.published(), request)
+        || exempt::checks_health(&member.published(), &all)
+    {
         return Ok(Turn::default());
     }
     let deleted = exempt::only_deleted_key(&all);
@@ -197,12 +199,11 @@ impl Watchers {
         self.holder.take_if(|holder| holder.client() != client);
         let holder = self.holder.get_or_insert_with(|| Holder::new(client)).clone();
         let ticket = member.limiter().open_watch(holder.clone(), create.key.clone(), arrival)?;
-        let is_limited = !is_exempt && !exempt::awaits_unlock(&state, create);
-        let turn = (is_limited && policy.judges_requests())
+        let turn = (!is_exempt && policy.judges_requests())
             .then(|| policy.watch_turn(member.uptime(), client, read))
             .filter(|wait| !wait.is_zero())
             .map(|wait| Uptime((member.uptime() + wait).as_millis() as u64));
         let is_checked = member.limits().recheck_watches && !principal.is_nobody();
-        Ok(Permit::new(holder, is_checked, is_limited, turn, ticket))
+        Ok(Permit::new(holder, is_checked, !is_exempt, create.start_revision, turn, ticket))
     }
 }

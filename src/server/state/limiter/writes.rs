@@ -6,7 +6,7 @@
 
 use std::sync::Arc;
 
-use quorate_core::limits::{Growth, Measure, Put, Tally};
+use quorate_core::limits::{Growth, Measure, Put, REVISION_BYTES, Tally};
 use quorate_core::mvcc::Snapshot;
 use smallvec::SmallVec;
 use tonic::Status;
@@ -69,9 +69,12 @@ impl Limiter {
         let mut reservation = StorageReservation::default();
         for limit in &policy.storage {
             let measure = limit.scope.measure;
+            let keys = written.keys - counted.written.keys;
+            let bytes = written.bytes - counted.written.bytes;
             let margin = match measure {
-                Measure::Keys => (written.keys - counted.written.keys) as f64,
-                _ => (written.bytes - counted.written.bytes) as f64 + NEAR_BYTES,
+                Measure::Keys => keys as f64,
+                Measure::History => (bytes + keys * REVISION_BYTES) as f64 + NEAR_BYTES,
+                _ => bytes as f64 + NEAR_BYTES,
             };
             for growth in limit.scope.growth(puts) {
                 let tally =
