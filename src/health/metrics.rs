@@ -106,6 +106,8 @@ pub(super) struct Signs {
     pub would_found_alone: bool,
     /// Whether it was started with `--force-new-cluster`.
     pub is_forced: bool,
+    /// Whether its next start would obey that flag, whoever has joined.
+    pub would_force: bool,
     pub has_backup_rival: bool,
     pub limits: Limits,
     pub transfers: Vec<Transfer>,
@@ -374,6 +376,7 @@ impl Metrics {
                 transfers: Transfer::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
                 is_forced: is_set("quorate_started_with_force_new_cluster"),
+                would_force: is_set("quorate_would_force_new_cluster"),
                 would_found_alone: is_set("quorate_would_found_alone"),
             },
         }

@@ -84,13 +84,6 @@ pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
         let (name, now, mut own) = (member.called(), cluster.time as f64 / 1000.0, Vec::new());
         of_metrics(&name, metrics, now, &mut own);
         of_certificates(&name, metrics, now, &mut own);
-        if metrics.signs.is_forced && cluster.members.len() > 1 {
-            own.push(warning(
-                format!("{name} still runs with --force-new-cluster"),
-                "Its next start ignores the flag, because the cluster has grown, and so would a \
-                 second recovery. Remove the flag, and restart the member.",
-            ));
-        }
         found.extend(own.into_iter().map(|problem| problem.of(member)));
     }
     found
@@ -336,7 +329,6 @@ mod tests {
                 "quorate_backup_rival_histories 1",
                 "Another cluster with the same past ships to this backup",
             ),
-            ("quorate_started_with_force_new_cluster 1", "m1 still runs with --force-new-cluster"),
             ("quorate_tls_files_unusable 1", "m1 cannot read a changed TLS file"),
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),
             (&format!("{expiry} 1000100"), &format!("{certificate} expires within a day")),

@@ -30,6 +30,21 @@ pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
             );
             evidence.object(problem.command("limit list").of(member));
         }
+        if signs.would_force && cluster.members.len() > 1 {
+            let problem = warning(
+                format!("{name} would remove all other members at its next start"),
+                "It has --force-new-cluster, and the file member/forced in its data directory was \
+                 deleted. Remove the flag, and create that file again, empty.",
+            );
+            evidence.object(problem.of(member));
+        } else if signs.is_forced && cluster.members.len() > 1 {
+            let problem = warning(
+                format!("{name} still runs with --force-new-cluster"),
+                "Its next start ignores the flag, but etcd or Quorate 0.5.0 would obey it, and \
+                 remove all other members. Remove the flag, and restart the member.",
+            );
+            evidence.refute(problem.of(member));
+        }
     }
     evidence.unknown_for("there are no metrics from", silent);
 }

@@ -98,6 +98,12 @@ fn each_fault_refutes_its_claim() {
         (Claim::Starts, "m3 cannot read a changed TLS file", 0, |it| {
             metrics(it, 2).signs.tls_files_unusable = true;
         }),
+        (Claim::Starts, "m3 still runs with --force-new-cluster", 2, |it| {
+            metrics(it, 2).signs.is_forced = true;
+        }),
+        (Claim::Starts, "m3 would remove all other members at its next start", 0, |it| {
+            metrics(it, 2).signs.would_force = true;
+        }),
         (Claim::Starts, "m3 cannot use its changed limits file", 0, |it| {
             metrics(it, 2).signs.limits.file_unusable = true;
         }),

@@ -12,6 +12,7 @@ mod directory;
 mod dry_run;
 mod election_ticks;
 mod error;
+mod forcing;
 mod launch;
 mod listeners;
 mod memory;

@@ -21,6 +21,7 @@ use quorate_server::state::shared;
 use quorate_server::{assembly, tls};
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::disk::{OsDisk, PinnedDisk};
+use quorate_storage::forced_file::ForcedFile;
 use quorate_storage::install::Arrivals;
 use quorate_storage::lock::DataDirLock;
 use quorate_storage::repair::Marks;
@@ -71,7 +72,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let mut config = config.clone();
     // After a re-exec, the files from which the engine would be detected may be gone.
     config.storage.engine = inherited.engine.unwrap_or(config.storage.engine);
-    Metrics::global().started_forced.set(f64::from(config.cluster.force_new));
+    let has_force_flag = config.cluster.force_new;
+    Metrics::global().started_forced.set(f64::from(has_force_flag));
     let is_reexec = inherited.execs > 0;
     // After a re-exec, `--force-new-cluster` has already been applied, and the cluster may have
     // grown since.
@@ -98,10 +100,21 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
             process.repair(finding).await?;
         }
         finding = match open::open(&mut process).await {
-            Ok(opened) => return launch::launch(process, opened, tokens, backup, limits),
+            Ok(opened) => {
+                if has_force_flag {
+                    let data_dir = &process.config.member.data_dir;
+                    super::forcing::follow(ForcedFile::new(Arc::new(OsDisk), data_dir));
+                }
+                return launch::launch(process, opened, tokens, backup, limits);
+            }
             Err(error) if error.finding().is_some() => error.finding(),
             Err(error) => {
                 space::wait_for_room(&process.config, &(process.disk.clone() as _), error).await?;
+                // A first start may have written its WAL by now, and must not force it.
+                if process.config.cluster.force_new {
+                    process.config.cluster.force_new =
+                        assembly::is_force_due(&process.config, &(process.disk.clone() as _))?;
+                }
                 None
             }
         };

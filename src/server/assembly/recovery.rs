@@ -79,12 +79,7 @@ pub fn recover_member(
     initial_log: Option<&InitialLog>,
 ) -> Result<RecoveredMember, DirectoryError> {
     let mut found = read_directory(config, storage, initial_log)?;
-    let forced = ForcedFile::new(storage.disk.clone(), &config.member.data_dir);
     if initial_log.is_some() {
-        // A first start has nothing to force, and the second must not remove the peers.
-        if config.cluster.force_new {
-            forced.create()?;
-        }
         return Ok(found);
     }
     let file = LineageFile::new(storage.disk.clone(), &config.member.data_dir);
@@ -93,7 +88,7 @@ pub fn recover_member(
         let RecoveredMember { log, recovered, machine, .. } = &mut found;
         force_new_cluster::force(log, recovered, machine, &file, amount)?;
         // Before the WAL is rewritten, the file would make the next start ignore the flag.
-        forced.create()?;
+        ForcedFile::new(storage.disk.clone(), &config.member.data_dir).create()?;
         if amount == 0 {
             tracing::warn!(
                 "the revision is not raised, so clients that have seen later revisions keep wrong values: restart \

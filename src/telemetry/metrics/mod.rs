@@ -473,6 +473,8 @@ catalogue! {
         "1 if this member's settings would found a cluster of one in an empty data directory.";
     started_forced: Gauge = "quorate_started_with_force_new_cluster", [], NONE,
         "1 if this process was started with --force-new-cluster, whether or not that took effect.";
+    would_force: Gauge = "quorate_would_force_new_cluster", [], NONE,
+        "1 if a start with the flags of this process would obey --force-new-cluster although the cluster has grown.";
     v2_used: Gauge = "quorate_v2_has_keys", [], NONE,
         "1 if the store has keys, users or roles of the v2 API, which etcd 3.6 and later refuse.";
     engine_info: GaugeVec = "quorate_engine_info", ["engine"], NONE,

@@ -59,13 +59,16 @@ fn a_flag_that_is_left_over_from_a_recovery_removes_nobody_and_can_be_armed_agai
             assert_eq!(metric(&cluster, 0, "quorate_started_with_force_new_cluster").await, 1.0);
 
             // The quorum is lost again, and the operator follows the warning.
-            cluster.kill(node);
             if removes_file {
                 let log = cluster.members[0].log_text();
                 let warning = log.lines().rfind(|line| line.contains(LEFT_OVER)).unwrap();
                 let path = warning.split("`rm ").nth(1).unwrap().split('`').next().unwrap();
                 std::fs::remove_file(path).unwrap();
+                wait_for_problem(port, "", "m0 would remove all other members");
+                assert_eq!(metric(&cluster, 0, "quorate_would_force_new_cluster").await, 1.0);
+                cluster.kill(node);
             } else {
+                cluster.kill(node);
                 cluster.kill(0);
                 let flags = std::mem::take(&mut cluster.members[0].args);
                 cluster.run_until(0, "serving peer traffic").await;

@@ -6,6 +6,7 @@ use quorate_core::repair::trust::Founding;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::forced_file::ForcedFile;
 use quorate_storage::initial_log::InitialLog;
 use quorate_storage::lineage_file::{LineageFile, SavedLineage};
 use quorate_storage::snap_dir::SavedData;
@@ -61,6 +62,10 @@ pub(super) fn create(
     // lineage.
     LineageFile::new(member_storage.disk.clone(), &config.member.data_dir)
         .write(&SavedLineage { founding, ..initial_log.lineage.into() })?;
+    // A first start has nothing to force, and the second must not remove the peers.
+    if config.cluster.force_new {
+        ForcedFile::new(member_storage.disk.clone(), &config.member.data_dir).create()?;
+    }
     initial_log.write_log(&member_storage.disk, &wal_dir, member_storage.wal)?;
     Ok(())
 }
