@@ -49,7 +49,7 @@ fn overreach(subject: &Subject, way: Overreach, keys: &[&Bytes]) -> String {
             quoted(subject.header.as_deref().unwrap_or_default())
         ),
         Overreach::OutsideFolder => format!(
-            "all keys of the file are in {folder}, and --prune deletes {count} outside it, such \
+            "all keys of the file begin with {folder}, and --prune deletes {count} outside it, such \
              as {first}: check the prefix {prefix} for an unset variable"
         ),
         Overreach::KeepsNone => format!(

@@ -32,6 +32,8 @@ pub struct Subject {
     pub header: Option<Bytes>,
     /// The byte that ends the name of a folder.
     pub separator: u8,
+    /// Whether `folder` is a whole name, and not only the bytes with which all keys begin.
+    is_about_one_folder: bool,
     /// Whether the keys of one folder are moved to the root.
     is_moved_to_root: bool,
     /// See [`entry`]. It is empty unless `prefix` lacks its separator.
@@ -58,7 +60,7 @@ fn separator(prefix: &[u8], rests: &[&[u8]], shared: &[u8]) -> u8 {
         (Some(last), Some(next))
             if !last.is_ascii_punctuation()
                 && next.is_ascii_punctuation()
-                && !rests.iter().any(|rest| rest.contains(&b'/')) =>
+                && !rests.iter().all(|rest| rest.contains(&b'/')) =>
         {
             *next
         }
@@ -69,6 +71,20 @@ fn separator(prefix: &[u8], rests: &[&[u8]], shared: &[u8]) -> u8 {
 /// Returns the bytes with which all of `keys` begin.
 pub(super) fn shared<'a>(keys: impl IntoIterator<Item = &'a [u8]>) -> Option<&'a [u8]> {
     keys.into_iter().reduce(|shared, key| &shared[..shared_length(shared, key)])
+}
+
+/// Returns the folder below the prefix that holds all `rests`, which begin with `shared`.
+fn shared_folder(rests: &[&[u8]], shared: &[u8], separator: u8) -> Vec<u8> {
+    // A folder may have a key of its own name, as in `/shop` and `/shop/a`.
+    let mut longer = rests.iter().filter_map(|rest| rest.get(shared.len())).peekable();
+    if longer.peek().is_some() && longer.all(|next| *next == separator) {
+        return [shared, &[separator]].concat();
+    }
+    // The prefix `shop-` may be whole, or lack a variable, as for `shop-eu/a`. One key with a dot
+    // shows no folder, since it may be the name of a file.
+    let ends_folder =
+        |byte: &u8| [separator, b'/'].contains(byte) || (rests.len() > 1 && b".:".contains(byte));
+    shared[..shared.iter().rposition(ends_folder).map_or(0, |at| at + 1)].to_vec()
 }
 
 impl Subject {
@@ -83,8 +99,10 @@ impl Subject {
         let rests = Vec::from_iter(rests.filter(|rest| !rest.is_empty()));
         let shared = shared(rests.iter().copied()).unwrap_or_default();
         let separator = separator(&prefix, &rests, shared);
-        // The prefix `shop-` may be whole, or lack a variable, as for `shop-eu/a`.
-        let below = &shared[..memchr::memrchr2(separator, b'/', shared).map_or(0, |at| at + 1)];
+        let below = shared_folder(&rests, shared, separator);
+        // At the root, a slip costs the whole store. So there any common beginning is a sign.
+        let is_named = !is_root(&prefix) || !is_root(&[&prefix, &below[..]].concat());
+        let below = if is_named { &below } else { shared };
         let mut entries = HashSet::new();
         if prefix.last().is_some_and(|last| *last != separator) {
             let own = [separator];
@@ -93,6 +111,7 @@ impl Subject {
         }
         Subject {
             folder: [&prefix, below].concat().into(),
+            is_about_one_folder: is_named,
             is_moved_to_root: is_root(&prefix) && !is_root(source),
             keeps_any: false,
             prefix,
@@ -116,7 +135,9 @@ impl Subject {
             Some(header) => (header.starts_with(&self.prefix) && !key.starts_with(header))
                 .then_some(Overreach::BeyondHeader),
             None if key.starts_with(&self.folder) => None,
-            None if is_root(&self.prefix) && !is_root(&self.folder) => Some(Overreach::WholeStore),
+            None if is_root(&self.prefix) && self.is_about_one_folder => {
+                Some(Overreach::WholeStore)
+            }
             None => Some(Overreach::OutsideFolder),
         }
     }
@@ -178,6 +199,16 @@ mod tests {
             ("/teams/", "/teams/shop/a", "/teams/blog/a", Some(OutsideFolder)),
             ("/teams/", "/teams/shop/a", "/teams/", Some(OutsideFolder)),
             ("shop-", "shop-eu/a", "shop-us/a", Some(OutsideFolder)),
+            ("/", "/shop /shop/a", "/registry/x", Some(WholeStore)),
+            ("/", "/shop /shop/a", "/shop/b", None),
+            ("/", "/shop.color /shop.size", "/registry/x", Some(WholeStore)),
+            ("/", "/shop_color /shop_size", "/registry/x", Some(OutsideFolder)),
+            ("/", "/shop", "/registry/x", Some(OutsideFolder)),
+            ("/teams/", "/teams/shop /teams/shop/a", "/teams/blog/a", Some(OutsideFolder)),
+            ("/app/", "/app/config.json", "/app/old.json", None),
+            ("shop-", "shop-eu:a shop-eu:b", "shop-us:a", Some(OutsideFolder)),
+            ("shop", "shop:color shop:routes/api", "shopping:a", Some(Beside)),
+            ("shop", "shop:color shop:routes/api", "shop-eu:a", Some(Beside)),
             ("teams:", "teams:shop:a", "teams:blog:a", Some(OutsideFolder)),
         ] {
             let found = subject(prefix, prefix, None, keys).misplaced(delete.as_bytes());

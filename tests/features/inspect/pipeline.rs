@@ -53,7 +53,7 @@ fn a_prune_stays_within_what_its_file_is_about() {
             user.run("import - --prune --strict --max-deletes 1 --dry-run", &all, 0);
 
             let (db, flags) = ("/shop/db/a: 1\n/shop/db/b: 1\n...\n", "--prune --prefix /shop/");
-            let words = "all keys of the file are in \"/shop/db/\", and --prune deletes 2 keys";
+            let words = "all keys of the file begin with \"/shop/db/\", and --prune deletes 2 keys";
             for strict in ["--strict", "--strict --max-deletes 9"] {
                 assert_refused(&user, &format!("{flags} {strict}"), db, words).await;
             }
