@@ -198,6 +198,8 @@ mod tests {
         let mut store = Store::recover(&store.freeze().to_json()).unwrap();
         assert_eq!(outcome(&mut store, &renumber(90)), "nothing");
         assert!(store.shown().is_astray() && store.freeze().is_astray());
+        store.refound(&store.members(), 0);
+        assert!(!Store::recover(&store.freeze().to_json()).unwrap().shown().is_astray());
     }
 
     #[test]

@@ -116,8 +116,10 @@ impl Store {
     }
 
     /// Turns the store into the store of a restored cluster with these members. The index rises by
-    /// `bump`.
+    /// `bump`. All new members begin with this tree, so their indexes agree even if it had missed
+    /// writes.
     pub fn refound(&mut self, members: &Membership, bump: u64) {
+        self.numbering.is_counted = true;
         let top = Path::new("/0");
         let all = self.tree.subtree(&top).map(|(path, _)| path);
         let old: Vec<Path> = all.filter(|path| **path != top).cloned().collect();

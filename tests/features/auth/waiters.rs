@@ -14,6 +14,7 @@ use tonic::Code;
 
 use crate::features::auth::access::denied;
 use crate::features::auth::tokens::invalid;
+use crate::features::limits::wait_metric;
 use crate::kit::deadlines::{LONG_TTL, TIMEOUT};
 use crate::kit::login::{Session, User, password, secured};
 use crate::kit::rig::wait_for;
@@ -142,6 +143,22 @@ async fn a_waiter_that_may_no_longer_write_does_not_win_and_blocks_nobody() {
         assert_eq!(waiter.await.unwrap(), Err((Code::Unknown, denied().1)), "{service:?}");
         assert_eq!(behind.await.unwrap(), Ok(()), "{service:?}");
     }
+}
+
+/// A watcher of a client would be paused now, and end only after its grace period.
+#[tokio::test]
+async fn a_waiter_that_may_no_longer_read_fails_in_its_turn() {
+    let held = Held::new(Service::Lock).await;
+    let waiter = held.join(&held.user, 2);
+    held.wait_for_keys(2).await;
+    let watchers = "etcd_debugging_mvcc_watcher_total";
+    wait_metric(held.member.client_port, watchers, "", |count| count > 0.0).await;
+    held.root.revoke_role("user", "user").await.unwrap();
+    held.revoke(1).await;
+    waiter.await.unwrap().unwrap_err();
+    assert_eq!(held.join(&held.root, 3).await.unwrap(), Ok(()));
+    let log = std::fs::read_to_string(held.member.scratch().join("log")).unwrap();
+    assert!(!log.contains("a watcher has lost its right"), "{log}");
 }
 
 #[tokio::test]

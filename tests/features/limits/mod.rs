@@ -127,7 +127,7 @@ async fn metric(port: u16, name: &'static str, label: &str) -> f64 {
     samples.filter(|(series, _)| series.contains(label)).map(|(_, value)| value).sum()
 }
 
-async fn wait_metric(port: u16, name: &'static str, label: &str, holds: impl Fn(f64) -> bool) {
+pub async fn wait_metric(port: u16, name: &'static str, label: &str, holds: impl Fn(f64) -> bool) {
     wait_for(name, || async {
         let value = metric(port, name, label).await;
         if holds(value) { Ok(()) } else { Err(format!("it is {value}")) }

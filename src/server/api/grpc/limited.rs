@@ -11,6 +11,7 @@ use bytes::Bytes;
 use quorate_core::auth::access::{self, KeyOperation, Keys, RequiredPermission};
 use quorate_core::limits::{Action, Operation, Operations, is_exempt, operations_of_txn};
 use quorate_core::types::Uptime;
+use quorate_proto::etcdserverpb::watch_create_request::FilterType;
 use quorate_proto::{etcdserverpb as pb, quoratepb, v3electionpb as election, v3lockpb as lock};
 use tonic::Status;
 
@@ -203,7 +204,10 @@ impl Watchers {
             .then(|| policy.watch_turn(member.uptime(), client, read))
             .filter(|wait| !wait.is_zero())
             .map(|wait| Uptime((member.uptime() + wait).as_millis() as u64));
-        let is_checked = member.limits().recheck_watches && !principal.is_nobody();
+        // The lock service waits for a delete, and then reads the queue, which checks the rights. If
+        // it missed the delete, its key would hold up those behind it.
+        let awaits_turn = self.is_internal && create.filters == [i32::from(FilterType::Noput)];
+        let is_checked = member.limits().recheck_watches && !principal.is_nobody() && !awaits_turn;
         Ok(Permit::new(holder, is_checked, !is_exempt, create.start_revision, turn, ticket))
     }
 }

@@ -47,6 +47,10 @@ pub(super) fn carry_over(
         newest.map(|(_, store)| store)
     });
     Ok(store.filter(|store| store.shown().has_begun()).map(|mut store| {
+        if store.shown().is_astray() {
+            let why = "this member had missed writes of the v2 API, so some of its keys may be old";
+            job.progress.warn(why.to_owned());
+        }
         let mut members = blank();
         members.restore(plan.members.values().cloned(), []);
         store.refound(&members, plan.bump_revision);
