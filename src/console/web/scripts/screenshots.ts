@@ -12,7 +12,7 @@ const demo = await startDemo((folder) => [`--backup-to=file://${folder}/backup`]
 const split = await Cluster.start({ program: QUORATE, size: 3 });
 const browser = await launchBrowser();
 try {
-  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 1108 } });
+  const tab = await Tab.open(browser, demo.address, { viewport: { width: 1360, height: 1400 } });
   const shoot = async (name: string, shows: string): Promise<void> => {
     await tab.sees(shows);
     await tab.page.locator(".loading, [data-kind=more]").first().waitFor({ state: "detached" });

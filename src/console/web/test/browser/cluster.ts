@@ -16,8 +16,8 @@ export function cluster(check: Check): void {
     await tab.sees(/expires in 300 days/);
     if (etcd) await tab.sees("Only Quorate members report this", ".card:has-text('Costliest clients')");
     else await tab.sees("root", ".ranking");
-    const inOrder = ".card:has-text('Costliest clients') ~ .card:has-text('Limits') ~ * .chart";
-    assert.ok((await tab.page.locator(inOrder).count()) > 0);
+    for (const title of etcd ? ["Costliest clients"] : ["Costliest clients", "Limits"])
+      await tab.page.locator(`.card:has-text('${title}') ~ * .chart`).first().waitFor();
   });
 
   check("a costly client has a command that limits it, and the rule is shown", async (context) => {
