@@ -14,9 +14,10 @@ fn ask(cluster: &Cluster, member: &str, flags: &[&str]) -> Ctl {
     Ctl::start(cluster, &[&["ok-to-stop", member, BRIEF], flags].concat())
 }
 
-/// Returns the command that `output` advises for ending the lock early.
+/// Returns the last command that `output` advises for ending the lock early. Earlier ones are about
+/// the locks for which the command has waited.
 pub fn way_out(output: &str) -> &str {
-    let start = output.find("lease revoke").expect(output);
+    let start = output.rfind("lease revoke").expect(output);
     output[start..].split('`').next().unwrap()
 }
 
@@ -44,7 +45,10 @@ async fn lasts_until_the_member_is_back(program: Option<&Path>) {
     let mut waiters = ["m1", "m2"].map(|member| ask(&cluster, member, &patient));
     waiters[0].prints(held).await;
     cluster.kill(0);
-    cluster.leader().await;
+    launcher::wait_for("a leader", || {
+        let read = ctl(&ports[1..], &format!("{ROOT} get k"), "");
+        if read.status.success() { Ok(()) } else { Err(format!("{read:?}")) }
+    });
     assert!(waiters.iter_mut().all(|waiter| waiter.0.ended().is_none()));
     cluster.run(0);
     let first = launcher::wait_for("a yes", || {

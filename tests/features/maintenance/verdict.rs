@@ -16,9 +16,10 @@ use super::{Ctl, light_load, long_wait, prepare_peer_tls, wait_proved};
 use crate::features::limits::Rules;
 use crate::features::migration::{ctl, restore};
 use crate::kit::deck::Deck;
-use crate::kit::record::Recorder;
-use crate::kit::rig::cluster::Cluster;
+use crate::kit::record::{Load, Recorder};
+use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
+use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, TIMEOUT, failpoints};
 use crate::kit::scenario::wait_metric;
 
@@ -216,7 +217,16 @@ async fn try_state(seed: u64) -> String {
         Vec::from_iter(faults.iter().filter(|(fault, _)| *fault == wanted).map(|(_, node)| *node))
     };
 
-    let mut cluster = prepare_peer_tls(&deck, None, size, with(Fault::CutOneWay).is_empty());
+    // The members' test handshakes would take most of the CPU time, so only these faults get TLS.
+    let has_tls =
+        !(with(Fault::WrongCertificate).is_empty() && with(Fault::UnreadableKey).is_empty());
+    let is_direct = with(Fault::CutOneWay).is_empty();
+    let mut cluster = match has_tls {
+        true => prepare_peer_tls(&deck, None, size, is_direct),
+        false => {
+            Cluster::prepare(Program::Quorate, size, Options { is_direct, ..Options::default() })
+        }
+    };
     let rules = Vec::from_iter(all.iter().map(|_| Rules::new(RULE)));
     for (member, rules) in cluster.members.iter_mut().zip(&rules) {
         member.args.push(rules.flag());
@@ -226,7 +236,8 @@ async fn try_state(seed: u64) -> String {
     }
     cluster.heal();
     cluster.wait_ready().await;
-    let recorder = Recorder::start(&cluster, &sound, light_load());
+    let load = Load { pause_max: Duration::from_millis(300), ..light_load() };
+    let recorder = Recorder::start(&cluster, &sound, load);
     recorder.progress(10).await;
     wait_proved(&cluster).await;
     let (at, file) = (cluster.client_url(0), cluster.path().join("snapshot"));
