@@ -179,6 +179,8 @@ fn a_slip_in_yaml_is_refused_with_its_key_and_the_cure() {
         ("%d\n", text),
         ("Note: hi\n", text),
         ("- x\n", text),
+        (", x\n", text),
+        ("!important\n", "begins with #, & or !"),
         ("> 5\n", text),
         ("\"C:\\dir\"\n", text),
         ("\"a\" or \"b\"\n", text),

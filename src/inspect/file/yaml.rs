@@ -98,7 +98,8 @@ impl Entries {
                     None if !self.is_in_map => Ok(()),
                     None => Err("the key is empty".into()),
                     Some((key, _)) => Err(format!(
-                        "\"{}\" has no value: write \"\" for an empty one, and quote one that begins with #",
+                        "\"{}\" has no value: write \"\" for an empty one, and quote one that \
+                         begins with #, & or !",
                         key.escape_ascii()
                     )),
                 };
@@ -149,32 +150,34 @@ impl Entries {
 
     /// Words an error of the parser so that it names the key and the cure.
     fn explained(&self, error: &ScanError) -> String {
-        use ErrorKind::{
-            DocumentIndicatorInQuotedScalar, InvalidIndentation, InvalidQuotedScalarIndent,
-            UnclosedQuotedScalar,
-        };
-        let (line, why) = (error.marker().line() as u64, message(&error.info()));
-        let is_open_quote = matches!(
-            error.kind(),
-            InvalidQuotedScalarIndent | UnclosedQuotedScalar | DocumentIndicatorInQuotedScalar
-        );
-        match (&self.key, self.key.as_ref().or(self.previous.as_ref())) {
-            (Some((key, first)), _) if is_open_quote => format!(
+        const LAYOUT: &str = "write each entry as `KEY: VALUE`, align the keys, and indent the \
+                              further lines of a value with spaces";
+        let line = error.marker().line() as u64;
+        match (error.kind(), self.key.as_ref().or(self.previous.as_ref())) {
+            (
+                ErrorKind::InvalidQuotedScalarIndent
+                | ErrorKind::UnclosedQuotedScalar
+                | ErrorKind::DocumentIndicatorInQuotedScalar,
+                Some((key, first)),
+            ) if self.key.is_some() => format!(
                 "line {first}: the value of \"{}\" opens a quote that its line does not close: \
                  close it, or indent the lines that continue the value",
                 key.escape_ascii()
             ),
-            (_, Some((key, first))) if *first == line && *error.kind() != InvalidIndentation => {
+            // The parser names the line on which the text before the tab begins.
+            (ErrorKind::TabInPlainScalar, _) => {
+                format!("line {line}: a tab indents the next line: {LAYOUT}")
+            }
+            (kind, Some((key, first)))
+                if *first == line && *kind != ErrorKind::InvalidIndentation =>
+            {
                 format!(
-                    "line {line}: YAML does not take the value of \"{}\" as text ({why}): put all \
-                     of it in single quotes, and double those within",
+                    "line {line}: YAML does not take the value of \"{}\" as text: put all of it in \
+                     single quotes, and double those within",
                     key.escape_ascii()
                 )
             }
-            _ => format!(
-                "line {line}: {why}: write each entry as `KEY: VALUE`, align the keys, and indent \
-                 the further lines of a value with spaces"
-            ),
+            _ => format!("line {line}: {}: {LAYOUT}", message(&error.info())),
         }
     }
 

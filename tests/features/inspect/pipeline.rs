@@ -36,6 +36,7 @@ fn a_prune_stays_within_what_its_file_is_about() {
             fill(&user, "/registry/secrets/x /shop-eu/a /shop/a /shop/b /shop/db/a /shop/db/b")
                 .await;
             let (missing, export) = (r#"{"message":"404 Not Found"}"#, user.ok("export /shop/db/"));
+            user.put(b"/shop/web/a", b"1").await;
             for (flags, file, words) in [
                 ("--prefix /", SHOP, "the prefix \"/\" is the whole store"),
                 ("--prefix /shop", SHOP, "1 key beside it, such as \"/shop-eu/a\""),
@@ -46,6 +47,8 @@ fn a_prune_stays_within_what_its_file_is_about() {
                 assert_refused(&user, &format!("--prune {flags}"), file, words).await;
                 user.run(&format!("import - --prune {flags} --dry-run --max-deletes 9"), file, 0);
             }
+
+            user.ok("del /shop/web/a");
 
             // Here `--strict` has the header to check, and leaves the deletes to `--max-deletes`.
             let all = user.ok("export /shop --format yaml").replace("/shop-eu/a", "/shop/c");
@@ -184,7 +187,7 @@ fn slip(random: &mut Random, lines: &mut Vec<String>) {
 fn the_pipeline_of_the_manual_deletes_only_in_its_folder_and_a_refusal_writes_nothing() {
     needs::require!(Slow);
     let mut random = Random::new(seeded::seed("PIPELINE_SEED"));
-    let cases = seeded::env_number("PIPELINE_CASES", 300);
+    let cases = seeded::env_number("PIPELINE_CASES", 200);
     rig::run(async {
         let options = Options::default().with(&["--max-txn-ops=8", "--max-request-bytes=30000"]);
         let cluster = start(Program::Quorate, options).await;

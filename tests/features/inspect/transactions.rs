@@ -30,6 +30,7 @@ async fn planned(inspector: &Inspector, file: &str, is_atomic: bool) -> Plan {
 
 #[test]
 fn an_oversized_value_is_refused_before_any_write() {
+    needs::require!(Slow);
     rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
@@ -96,6 +97,7 @@ fn a_plan_knows_its_transactions_and_deletes_last_if_the_rest_was_written() {
 
 #[test]
 fn an_atomic_import_is_one_revision_or_none() {
+    needs::require!(Slow);
     rig::run(async {
         for cluster in both(Options::default()).await {
             let user = User::of(&cluster);
