@@ -694,7 +694,9 @@ async fn locks_need_what_their_steps_need() {
         assert_eq!(locked("nobody", "l", 1).await, unknown(nobody), "{kind:?}");
         assert_eq!(locked("nobody", "l", 0).await, unknown(nobody), "{kind:?}");
         let bad = "etcdserver: invalid auth token";
-        assert_eq!(locked("bad", "l", 1).await, unknown(bad), "{kind:?}");
+        // Clients log in again on the code that etcd loses here.
+        let code = if kind == Kind::Memory { Code::Unauthenticated } else { Code::Unknown };
+        assert_eq!(locked("bad", "l", 1).await, Err((code, bad.into())), "{kind:?}");
         assert_eq!(locked("n", "l", 1).await, unknown(denied), "{kind:?}");
         assert_eq!(locked("u", "other", 1).await, unknown(denied), "{kind:?}");
         assert_eq!(locked("u", "l", 1).await, Ok("l/1".into()), "{kind:?}");

@@ -192,11 +192,12 @@ fn a_member_alone_founds_the_cluster_anew() {
         cluster.kill(2);
         let status = command(SECTION, "endpoint status", &[("--endpoints ...", "")]);
         assert!(run(&cluster, &status).unwrap().contains("RAFT INDEX"));
-        // So it does after a power cut.
-        cluster.terminate(0).await;
+        // It also answers after a power cut.
+        let own = id(&cluster, 0).await;
+        cluster.kill(0);
         cluster.run(0);
         let table = wait_for("its status", || async { run(&cluster, &status) }).await;
-        assert!(table.contains(&id(&cluster, 0).await) && table.contains("quorum"), "{table}");
+        assert!(table.contains(&own) && table.contains("quorum"), "{table}");
         cluster.terminate(0).await;
         cluster.members[0].args = crate::kit::manual::forcing_flags();
         cluster.run(0);
