@@ -47,8 +47,8 @@ impl MetricsPage {
 /// A cache of clients, keyed by token and endpoints.
 pub struct Connections {
     dialer: Dialer,
-    /// For a single endpoint. A client with several fares better if a member that is not ready stays
-    /// silent.
+    /// For a single endpoint. A client with several fares better if a member that is not ready
+    /// stays silent.
     status_dialer: Dialer,
     http: v2::Client,
     /// The oldest first.

@@ -33,8 +33,9 @@ impl Node {
                 self.acknowledged = self.acknowledged.max((term, commit));
                 message.commit = 0;
             }
-            // Rejecting the append would not help, because a leader never backs up past an
-            // acknowledged index.
+            // Rejecting the append would not help, because a leader ignores a rejection at or below
+            // an acknowledged index. The raft crate backs up further only if responses are
+            // reordered.
             MessageType::MsgAppend
                 if self.acknowledged.0 == term
                     && (log.committed + 1..=self.acknowledged.1).contains(&index)

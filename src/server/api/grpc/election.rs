@@ -245,8 +245,8 @@ impl election_server::Election for Election {
             let next = observer.next().await;
             if let Err(status) = &next {
                 observer.ended = true;
-                // As in etcd, most errors end the stream with `OK`. But the client has to learn of a
-                // shutdown, and that it needs a new login.
+                // As in etcd, most errors end the stream with `OK`. But the client has to learn of
+                // a shutdown, and that it needs a new login.
                 if Kind::of(status) != Some(Kind::Stopped) && status.code() != Code::Unauthenticated
                 {
                     tracing::debug!(

@@ -40,7 +40,7 @@ impl Treatment {
         }
         match Method::from_path(path) {
             Some(Method::Status | Method::MemberList | Method::Metrics | Method::ListLimits) => {
-                // A status that names a leader would make a member that still catches up look sound.
+                // A status with a leader would make a member that still catches up look sound.
                 if has_leader { Treatment::Hold } else { Treatment::Serve }
             }
             _ => Treatment::Refuse,

@@ -23,7 +23,8 @@ use crate::wal::{self, RecoveredWal};
 
 /// Returns the v2 state of the new cluster as JSON, or `None` if the source has none.
 ///
-/// A restore is also the remedy for a damaged WAL. So what cannot be read is left out with a warning.
+/// A restore is also the remedy for a damaged WAL. So what cannot be read is left out, with a
+/// warning.
 pub(super) fn carry_over(
     plan: &Plan,
     source: &Backend,
