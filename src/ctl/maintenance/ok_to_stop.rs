@@ -121,8 +121,11 @@ impl Yes {
 impl Question {
     async fn answer(mut self, began: Instant, wait: Duration) -> Answer {
         loop {
-            let cluster = self.wait_for_quorum(wait.saturating_sub(began.elapsed())).await?;
-            match self.check_lock(cluster).await {
+            let attempt = async {
+                let cluster = self.wait_for_quorum(wait.saturating_sub(began.elapsed())).await?;
+                self.check_lock(cluster).await
+            };
+            match attempt.await {
                 Err(reasons) if began.elapsed() < wait => self.observer.pause(&reasons).await,
                 answer => return answer,
             }

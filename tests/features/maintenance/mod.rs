@@ -113,3 +113,17 @@ fn a_mistyped_subcommand_fails() {
         assert!(output.status.code() == Some(1) && said.contains("unknown command"), "{output:?}");
     }
 }
+
+#[test]
+fn strict_waits_for_a_member_that_is_not_back_yet() {
+    needs::require!(Slow);
+    crate::kit::rig::run(async {
+        let mut cluster = crate::features::migration::start(None, 3, &[]).await;
+        cluster.let_lead(0).await;
+        cluster.kill(2);
+        let strict = Ctl::start(&cluster, &["ok-to-stop", "m2", "--strict", BRIEF, &long_wait()]);
+        strict.prints("One more failure stops the cluster").await;
+        cluster.run(2);
+        strict.succeeds().await;
+    });
+}
