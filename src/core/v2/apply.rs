@@ -100,7 +100,9 @@ pub fn renumber(index: u64) -> V2Request {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::cluster::membership::Membership;
     use crate::snap::{V2Member, V2Membership};
+    use crate::types::{ClusterId, MemberId};
 
     fn request(method: &str, path: &str, change: fn(&mut V2Request)) -> V2Request {
         let mut request = V2Request {
@@ -198,7 +200,8 @@ mod tests {
         let mut store = Store::recover(&store.freeze().to_json()).unwrap();
         assert_eq!(outcome(&mut store, &renumber(90)), "nothing");
         assert!(store.shown().is_astray() && store.freeze().is_astray());
-        store.refound(&store.members(), 0);
+        let members = Membership::new(ClusterId(0), MemberId(0), 0);
+        store.refound(&members, 0);
         assert!(!Store::recover(&store.freeze().to_json()).unwrap().shown().is_astray());
     }
 

@@ -21,8 +21,8 @@ impl Hub {
     /// Answers a progress request if all watchers of the stream are synced. Otherwise the request
     /// is dropped.
     ///
-    /// A watcher can be paused for hours, and the others on its stream may be those of other clients
-    /// behind a proxy. So those that take notices then get one each.
+    /// A watcher can be paused for hours, and the others on its stream may be those of other
+    /// clients behind a proxy. So those that take notices then get one each.
     pub(super) fn requested_progress(&mut self, stream: StreamId) {
         let slots = || self.streams[&stream].watchers.values().copied();
         let is_paused = |slot| matches!(self.watcher(slot).state, State::Paused { .. });

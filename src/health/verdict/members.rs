@@ -172,7 +172,7 @@ pub fn no_quorum(needed: &str, indexes: impl Iterator<Item = (String, u64)>) -> 
     let survivor = indexes.max_by_key(|(_, index)| *index).map(|(name, index)| {
         format!(
             "recover from {name}, which has the highest raft index ({index}) of the voters that \
-             answer: "
+             answer. Close indexes need a look at the WALs: "
         )
     });
     critical(

@@ -53,7 +53,7 @@ fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
 fn each_fault_refutes_its_claim() {
     type Case = (Claim, &'static str, usize, fn(&mut Cluster));
     let split = "The servers are split into separate clusters: [m1, m2, m4, m5] and [m3]";
-    let cases: [Case; 18] = [
+    let cases: [Case; 20] = [
         (Claim::Answers, "m3 is down", 1, |it| silence(it, 2, State::Down)),
         (Claim::Answers, "The endpoint x:1 does not answer", 2, |it| {
             let answer = Err(Silence::Failure("refused".to_owned()));

@@ -38,8 +38,9 @@ impl Access {
     }
 
     /// Returns the flow in which a password waits for bcrypt. Addresses take turns, and so do the
-    /// names at one address. All blocked clients together count as one address. They are not refused,
-    /// because they need a token to keep their leases and watches, and to release their locks.
+    /// names at one address. All blocked clients together count as one address. They are not
+    /// refused, because they need a token to keep their leases and watches, and to release their
+    /// locks.
     pub(super) fn login_flow(&self, user: &str, address: Option<IpAddr>) -> Flow {
         let is_blocked =
             self.member.limiter().policy().blocks_client(Client { user, address }, None);

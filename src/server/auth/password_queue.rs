@@ -1,7 +1,7 @@
 //! The bounded queue before bcrypt, in which no client's logins keep out those of another.
 //!
-//! Flows take turns. If the queue is full, the newest job of the longest flow is dropped, which need
-//! not be the job that has just arrived.
+//! Flows take turns. If the queue is full, the newest job of the longest flow is dropped, which
+//! need not be the job that has just arrived.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Weak;

@@ -325,10 +325,7 @@ mod tests {
     #[test]
     fn who_cannot_vote_is_refused() {
         let error = forced(&mut log(0, 0, &[]), &membership(&[(7, false)], &[1]), 0).unwrap_err();
-        assert_eq!(
-            error,
-            "member 1 was removed from the cluster: --force-new-cluster cannot bring it back"
-        );
+        assert!(error.starts_with("member 1 was removed from the cluster: --force-new"), "{error}");
         let removal = Some(change(Type::RemoveNode, 1));
         let both = membership(&[(1, false), (7, false)], &[]);
         assert!(forced(&mut log(0, 1, &[removal]), &both, 0).is_err());

@@ -104,7 +104,11 @@ pub enum BootstrapError {
     Incompatible,
     #[error("membership: too many learner members in cluster")]
     TooManyLearners,
-    #[error("member {0} was removed from the cluster: --force-new-cluster cannot bring it back")]
+    #[error(
+        "member {0} was removed from the cluster: --force-new-cluster cannot bring it back. If no member is left, found a \
+         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision {ADVISED_AMOUNT} \
+         --mark-compacted"
+    )]
     RemovedForGood(MemberId),
     #[error(
         "member {0} is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, found a \

@@ -10,9 +10,9 @@ use crate::kit::{Process, page, rig};
 
 const ROUTERS: usize = 150;
 
-/// Returns a file whose routers lead to `service` at `url`. Router `n` serves the query `n + shift`,
-/// so a mix of two files with different shifts leaves some queries without a router. One more
-/// router shows which file is in use.
+/// Returns a file whose routers lead to `service` at `url`. Router `n` serves the query `n +
+/// shift`, so a mix of two files with different shifts leaves some queries without a router. One
+/// more router shows which file is in use.
 fn routers(service: &str, url: &str, shift: usize) -> String {
     let mut file = format!("traefik/http/services/{service}/loadbalancer/servers/0/url: {url}\n");
     let queries = (0..ROUTERS).map(|n| ((n + shift) % ROUTERS).to_string());

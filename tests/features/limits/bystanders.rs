@@ -2,8 +2,8 @@
 //! lose no call, event, lock or lease. Those that are named keep their watches and leases, and can
 //! release their locks.
 //!
-//! The rules name the user `bob`, the prefix `/bad/`, or both. Each user has a client at the members
-//! and one behind the gRPC proxy, where all watchers of a token share one stream.
+//! The rules name the user `bob`, the prefix `/bad/`, or both. Each user has a client at the
+//! members and one behind the gRPC proxy, where all watchers of a token share one stream.
 
 use std::cell::{Cell, RefCell};
 use std::time::{Duration, Instant};

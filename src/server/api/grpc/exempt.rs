@@ -1,9 +1,9 @@
 //! Recognises the plain reads and deletes that no limit may stop, because other clients
 //! would suffer.
 //!
-//! Client libraries build locks and elections from such calls. Each contender puts a leased key, and
-//! waits until the key before its own is deleted. If it could not notice its turn, or not delete its
-//! key, all contenders behind it would wait for as long as it renews its lease.
+//! Client libraries build locks and elections from such calls. Each contender puts a leased key,
+//! and waits until the key before its own is deleted. If it could not notice its turn, or not
+//! delete its key, all contenders behind it would wait for as long as it renews its lease.
 //! `actors/watch/permits.rs` recognises its watcher.
 
 use std::ops::Bound;

@@ -175,8 +175,8 @@ impl Watchers {
     /// Admits or rejects a watcher that `principal` is already authorized for. Creating it counts
     /// as a read.
     ///
-    /// This never waits, because the next request on the stream may be that of another client behind
-    /// a proxy. Instead, the watch hub pauses the one watcher.
+    /// This never waits, because the next request on the stream may be that of another client
+    /// behind a proxy. Instead, the watch hub pauses the one watcher.
     pub fn admit(
         &mut self,
         access: &Access,
@@ -204,8 +204,8 @@ impl Watchers {
             .then(|| policy.watch_turn(member.uptime(), client, read))
             .filter(|wait| !wait.is_zero())
             .map(|wait| Uptime((member.uptime() + wait).as_millis() as u64));
-        // The lock service waits for a delete, and then reads the queue, which checks the rights. If
-        // it missed the delete, its key would hold up those behind it.
+        // The lock service waits for a delete, and then reads the queue, which checks the rights.
+        // If it missed the delete, its key would hold up those behind it.
         let awaits_turn = self.is_internal && create.filters == [i32::from(FilterType::Noput)];
         let is_checked = member.limits().recheck_watches && !principal.is_nobody() && !awaits_turn;
         Ok(Permit::new(holder, is_checked, !is_exempt, create.start_revision, turn, ticket))
