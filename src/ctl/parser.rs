@@ -99,6 +99,8 @@ pub fn explain(error: &clap::Error, name: &str) -> Failure {
     let message = match error.kind() {
         ErrorKind::InvalidSubcommand => {
             nearest = texts(error, ContextKind::SuggestedSubcommand);
+            // These are etcdctl's abbreviations, which may stand for quite another command.
+            nearest.retain(|name| !["do", "o", "r", "re", "u"].contains(name));
             let word = text(ContextKind::InvalidSubcommand);
             format!("unknown command {word:?} for {name:?}")
         }
@@ -188,6 +190,8 @@ mod tests {
         let failure = parse(&["memebr"]).unwrap_err();
         assert_eq!(failure.message, r#"unknown command "memebr" for "etcdctl""#);
         assert!(failure.hint.unwrap().starts_with("did you mean member?"));
+        let hint = parse(&["ok-to-stpo", "m1"]).unwrap_err().hint.unwrap();
+        assert!(hint.starts_with("did you mean ok-to-stop?"), "{hint}");
     }
 
     #[test]

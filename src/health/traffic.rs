@@ -19,6 +19,8 @@ const HEARTBEAT: Duration = Duration::from_millis(1700);
 const SILENCE: Duration = Duration::from_secs(4);
 /// The proof of a connection may be this much older than the last sample.
 const RECENT: Duration = Duration::from_secs(3);
+/// Three heartbeats take exactly this long, so samples that far apart count as many of each peer.
+const ALIGNED: Duration = Duration::from_secs(5);
 const KEPT: Duration = Duration::from_secs(30);
 const SAMPLES_MAX: usize = 256;
 const HEARTBEATS: Id = Id(0);
@@ -166,7 +168,7 @@ impl Traffic {
                 match leads {
                     true if history.exchanges_messages_with(peer) => connected.push(peer),
                     false if history.hears_all(peer, peers) => connected.push(peer),
-                    _ => is_undecided |= history.span() < HEARTBEAT * peers + RECENT,
+                    _ => is_undecided |= history.span() < HEARTBEAT * peers + ALIGNED,
                 }
             }
         }

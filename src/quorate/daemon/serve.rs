@@ -184,7 +184,8 @@ impl Daemon {
     /// Opens the client ports of a member that is not ready, for its status alone.
     fn serve_status(&mut self) {
         tracing::warn!(
-            hint = "start the other members; if they are lost, see docs/operations/recovery.md",
+            hint = "start the other members; if they are lost, see docs/operations/recovery.md. \
+                    A left-over --force-new-cluster is ignored: see the warning at the start",
             "waiting for a quorum; this member tells only its status and health"
         );
         let workers = self.client_ports.workers.clone();

@@ -66,6 +66,10 @@ const RULES: Rules = &[
         "a range in chunks with a target but no order counts only what is behind the last key of that order",
         Neither(counts_by_target),
     ),
+    (
+        "the services for locks and elections give an invalid token the code Unknown",
+        Mend(token_code),
+    ),
     ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
     (
         "in a rare race, a watcher sends past events before it is noted that `prev_kv` is wanted",
@@ -202,6 +206,16 @@ fn nameless(step: &Step, world: &World, answer: &mut Answer) -> bool {
         *answer = Err(error(Code::InvalidArgument, "etcdserver: user name is empty"));
     }
     nameless && told
+}
+
+fn token_code(step: &Step, _: &World, answer: &mut Answer) -> bool {
+    const TEXT: &str = "etcdserver: invalid auth token";
+    let differs = matches!(&step.act, Act::Call(call) if call.locks() || matches!(call, Call::Leader(_)))
+        && matches!(answer, Err((Code::Unknown, text)) if text == TEXT);
+    if differs {
+        *answer = Err(error(Code::Unauthenticated, TEXT));
+    }
+    differs
 }
 
 fn hashes_after_compacting_nothing(step: &Step, world: &World) -> bool {

@@ -62,6 +62,7 @@ fn touch_all(m: &Metrics) {
     m.admission_waiting.with(&["replies"]).set(1);
     m.admission_wait_seconds.with(&["replies"]).record(0.002);
     m.limit_rules.with(&["file"]).set(1);
+    m.limit_rule_info.with(&["pods", "enforce"]).set(1);
     m.limit_used.with(&["pods", "max-bytes"]).set(1);
     m.limit_requests.with(&["pods", "refused"]).increment(1);
     m.limit_last_refusal.with(&["pods"]).set(1);

@@ -175,6 +175,9 @@ impl Start {
             now: self.calendar.now(),
             free_bytes: |_| None,
         };
+        let (found, is_rollback) = (finding.kind, finding.is_rollback());
+        let recorded = || history(&self.disk, Path::new(DATA_DIR)).0;
+        let earlier = recorded().len();
         let repair = Repair::new(deps, finding);
         let port = spawn_local(self.network.listen(self.at, &self.url, repair.router()));
         let dials = spawn_local(dial_streams(self.network.clone(), self.url.clone()));
@@ -194,9 +197,13 @@ impl Start {
             self.tell(Event::MarkLifted);
             return Ok(());
         }
-        // The repair may have found worse damage than it began with.
-        let (_, kind) =
-            history(&self.disk, Path::new(DATA_DIR)).0.pop().expect("a repair is recorded");
+        // The repair may have found worse damage than it began with. The copy after an accepted
+        // rollback is not recorded.
+        let mut repairs = recorded();
+        let kind = match is_rollback && repairs.len() == earlier {
+            true => found,
+            false => repairs.pop().expect("a repair is recorded").1,
+        };
         self.tell(Event::Repaired(kind));
         Ok(())
     }
