@@ -239,7 +239,12 @@ async fn try_state(seed: u64) -> String {
     let load = Load { pause_max: Duration::from_millis(300), ..light_load() };
     let recorder = Recorder::start(&cluster, &sound, load);
     recorder.progress(10).await;
-    wait_proved(&cluster).await;
+    if with(Fault::LeftoverForce).is_empty() {
+        wait_proved(&cluster).await;
+    } else {
+        // `--strict` refuses this flag.
+        Ctl::start(&cluster, &["ok-to-stop", "m0", WINDOW, &long_wait()]).succeeds().await;
+    }
     let (at, file) = (cluster.client_url(0), cluster.path().join("snapshot"));
     let mut save = std::process::Command::new(crate::kit::process::BINARY);
     save.args(["ctl", "--endpoints", &at, "snapshot", "save"]).arg(file);
