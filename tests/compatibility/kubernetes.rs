@@ -282,7 +282,7 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
                     report.contains("0 to create, 0 to update").then_some(()).ok_or(report)
                 })
                 .await;
-                shell(&step("--only-missing", &[]));
+                shell(&step("import --only-missing", &[]));
                 // The garbage collector may still delete a pod, which then gets a replacement.
                 let owners = NAMESPACED.len() - 1;
                 assert_eq!(objects_of(&api, name, 2).await[..owners], before[..owners]);
