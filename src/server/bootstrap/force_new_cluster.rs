@@ -325,7 +325,12 @@ mod tests {
     #[test]
     fn who_cannot_vote_is_refused() {
         let error = forced(&mut log(0, 0, &[]), &membership(&[(7, false)], &[1]), 0).unwrap_err();
-        assert!(error.starts_with("member 1 was removed from the cluster: --force-new"), "{error}");
+        assert_eq!(
+            error,
+            "member 1 was removed from the cluster: --force-new-cluster cannot bring it back. If no \
+             member is left, found a new cluster from this directory: quorate utl snapshot restore \
+             DIR --data-dir NEW --bump-revision 1000000000 --mark-compacted"
+        );
         let removal = Some(change(Type::RemoveNode, 1));
         let both = membership(&[(1, false), (7, false)], &[]);
         assert!(forced(&mut log(0, 1, &[removal]), &both, 0).is_err());
