@@ -214,6 +214,7 @@ pub trait Engine: Send + Sync + 'static {
     fn size(&self) -> Result<u64, EngineError>;
 
     /// Returns the bytes of [`Engine::size`] that hold live data. They count towards the quota.
+    /// With [`Engine::compression`], values count uncompressed, so this can exceed the size.
     ///
     /// # Errors
     /// As [`Engine::view`].
@@ -247,6 +248,11 @@ pub trait Engine: Send + Sync + 'static {
     /// Returns the state of the file for large values, if the engine keeps them apart from its
     /// other rows. Neither can then use the free space of the other.
     fn value_file(&self) -> Option<ValueFile> {
+        None
+    }
+
+    /// Returns the state of compression, if it is on or any row is still compressed.
+    fn compression(&self) -> Option<Compression> {
         None
     }
 
@@ -365,6 +371,25 @@ pub struct ValueFile {
     /// The bytes outside this file that new rows can certainly use. Space that deletes have left
     /// within used pages does not count.
     pub other_free_bytes: u64,
+}
+
+/// The result of [`Engine::compression`].
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct Compression {
+    /// Whether new values are compressed. If not, a reclaim expands the old ones.
+    pub is_on: bool,
+    /// [`Engine::size_in_use`] minus these bytes is what the live data takes in the files.
+    pub saved_bytes: u64,
+    /// The most by which the files grow while a reclaim rewrites the values, before it copies them.
+    pub rewrite_bytes: u64,
+    pub dictionaries: usize,
+}
+
+impl Compression {
+    /// The disk space that a reclaim needs beyond [`Engine::size_after_reclaim`].
+    pub fn extra_reclaim_bytes(self) -> u64 {
+        self.rewrite_bytes + if self.is_on { 0 } else { self.saved_bytes }
+    }
 }
 
 /// The result of [`Engine::reclaim`]: values of [`Engine::size`] in bytes.

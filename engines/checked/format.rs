@@ -17,7 +17,13 @@ pub(crate) const HIDDEN_END: &[u8] = b"~quorate0";
 /// The key of the root in the table `meta`.
 pub(crate) const ROOT: &[u8] = HIDDEN;
 
+/// The versions of the root. They have the same layout.
 pub(crate) const VERSION: u8 = 1;
+pub(crate) const VERSION_COMPRESSED: u8 = 2;
+
+/// The key in the table `meta` under which `engine-compressed` describes the compressed values.
+/// While this row exists, the root has a version that releases without compression refuse.
+pub const COMPRESSION_KEY: &[u8] = b"~quorate.zstd";
 
 /// The maximum number of entries in a node. A change rewrites an entire leaf, which favours small
 /// leaves, but each leaf takes memory, which favours large ones.
@@ -88,7 +94,7 @@ pub(crate) fn decode_node(mut bytes: &[u8], height: u8) -> Option<Vec<Entry>> {
 }
 
 pub(crate) fn encode_root(root: &Root) -> Bytes {
-    let mut out = vec![VERSION];
+    let mut out = vec![if root.is_compressed { VERSION_COMPRESSED } else { VERSION }];
     encode_varint(root.next_id, &mut out);
     encode_varint(root.node_bytes, &mut out);
     for table in Table::ALL {

@@ -35,7 +35,7 @@ use engine_shared::reclaim::ReclaimLock;
 use parking_lot::{Mutex, MutexGuard, RwLock};
 
 use format::ROOT;
-pub use format::{fuzz, is_hidden};
+pub use format::{COMPRESSION_KEY, fuzz, is_hidden};
 use raw::{MISMATCH, RawView};
 use tree::Root;
 use update::Update;

@@ -6,7 +6,7 @@ use std::ops::{ControlFlow, RangeBounds};
 use bytes::{Buf, Bytes};
 use engine_api::{EngineError, Table, View};
 
-use crate::format::{self, HIDDEN, HIDDEN_END, ROOT, VERSION};
+use crate::format::{self, HIDDEN, HIDDEN_END, ROOT, VERSION, VERSION_COMPRESSED};
 use crate::guard::{self, GUARD};
 use crate::tree::Root;
 
@@ -75,9 +75,10 @@ impl RawView<'_> {
         let Some(row) = self.rows.get(Table::Meta, ROOT)? else { return self.first_root() };
         let damaged = || self.corrupt(Table::Meta, ROOT, MISMATCH);
         let (version, body) = format::verify_root(&row).ok_or_else(damaged)?;
-        if version != VERSION {
+        if !matches!(version, VERSION | VERSION_COMPRESSED) {
             return Err(EngineError::Unusable(format!(
-                "{} has row checksums of version {version}; this release reads version {VERSION}",
+                "{} has row checksums of version {version}; this release reads versions {VERSION} \
+                 and {VERSION_COMPRESSED}",
                 self.place
             )));
         }
@@ -88,8 +89,9 @@ impl RawView<'_> {
         if !stored.as_deref().is_some_and(guard::locks_out) {
             return Err(self.corrupt(Table::Meta, guard::STORAGE_VERSION, MISMATCH));
         }
+        let is_compressed = version == VERSION_COMPRESSED;
         match self.rows.get(Table::Members, GUARD)?.as_deref() {
-            Some([]) => Ok(Root { row: Some(row), ..root }),
+            Some([]) => Ok(Root { row: Some(row), is_compressed, ..root }),
             Some(_) => Err(self.corrupt(Table::Members, GUARD, MISMATCH)),
             None => Err(self.corrupt(Table::Members, GUARD, MISSING)),
         }

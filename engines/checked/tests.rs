@@ -297,7 +297,7 @@ fn a_newer_format_and_a_reserved_key_are_no_damage() {
     assert!(matches!(rig.commit(&reserved), Err(EngineError::Unusable(_))));
     commit(&rig.engine, |batch| batch.put(Table::AuthUsers, ROOT, "a user"));
     assert_eq!(rows(&rig.engine, Table::AuthUsers).len(), 1);
-    let newer = [&[2][..], &format::checksum(ROOT, &[2]).to_le_bytes()].concat();
+    let newer = [&[3][..], &format::checksum(ROOT, &[3]).to_le_bytes()].concat();
     commit(&*rig.disk, |batch| batch.put(Table::Meta, ROOT, newer));
     assert!(matches!(rig.reopen(), Err(EngineError::Unusable(_))));
 }

@@ -16,6 +16,8 @@ pub(crate) struct Root {
     pub next_id: u64,
     /// The total size of all nodes, which is excluded from the quota.
     pub node_bytes: u64,
+    /// Whether the row [`COMPRESSION_KEY`](crate::COMPRESSION_KEY) exists.
+    pub is_compressed: bool,
     /// The encoded row that stores the fields above, or `None` until the first checksum is written.
     pub row: Option<Bytes>,
 }

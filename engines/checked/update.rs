@@ -9,7 +9,9 @@ use std::ops::{Bound, ControlFlow};
 use bytes::Bytes;
 use engine_api::{Batch, EngineError, Op, Table};
 
-use crate::format::{ENTRIES_MAX, ROOT, checksum, encode_node, encode_root, node_key};
+use crate::format::{
+    COMPRESSION_KEY, ENTRIES_MAX, ROOT, checksum, encode_node, encode_root, node_key,
+};
 use crate::guard::{self, GUARD, STORAGE_VERSION};
 use crate::raw::{RawView, UNORDERED};
 use crate::tree::{Content, Entry, Node, Root, Target};
@@ -63,6 +65,10 @@ impl<'e> Update<'e> {
             changes.sort_by(|a, b| a.0.cmp(&b.0));
             changes.dedup_by(|a, b| a.0 == b.0);
             self.apply(table, changes)?;
+        }
+        let meta = &changes[Table::Meta as usize];
+        if let Some((_, sum)) = meta.iter().find(|(key, _)| key == COMPRESSION_KEY) {
+            self.root.is_compressed = sum.is_some();
         }
         self.finish(&batch.ops)
     }

@@ -138,6 +138,10 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.value_file())
     }
 
+    fn compression(&self) -> Option<engine_api::Compression> {
+        self.call(|engine| engine.compression())
+    }
+
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.call(|engine| engine.reclaim())
     }

@@ -46,6 +46,7 @@ targets! {
     certificate 1000,
     chain 1000,
     command_line 300,
+    compressed_row 1000,
     config_file 1000,
     config_words 1000,
     ctl_line 1000,

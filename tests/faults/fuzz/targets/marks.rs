@@ -63,3 +63,9 @@ pub fn redb_pointer(data: &[u8]) {
 pub fn row_checksums(data: &[u8]) {
     bounded(data, 512, || engine_checked::fuzz(data));
 }
+
+/// A dictionary and a compressed row. A few bytes may stand for a long value, so the target checks
+/// its own bound on memory.
+pub fn compressed_row(data: &[u8]) {
+    engine_compressed::fuzz(data);
+}

@@ -38,7 +38,9 @@ pub use dns::dns_config;
 pub use grpc::{grpc_frames, grpc_response, grpc_timeout};
 pub use http::http2;
 pub use json::json;
-pub use marks::{fjall_journal, fjall_mark, lmdb_head, redb_pointer, row_checksums};
+pub use marks::{
+    compressed_row, fjall_journal, fjall_mark, lmdb_head, redb_pointer, row_checksums,
+};
 pub use peer::{peer_response, peer_snapshot, peer_stream, progress_ledger};
 pub use raft::raft;
 pub use rows::rows;

@@ -1,0 +1,280 @@
+//! Wraps an engine, and compresses each value of its key table alone, with zstd and a dictionary.
+//! Views and commits see only the uncompressed values.
+//!
+//! The wrapper has no file of its own. The dictionaries, and a catalog that counts the rows of
+//! each, are hidden rows in the same engine, and change in ordinary commits. So whatever a crash
+//! leaves is consistent.
+//!
+//! It lies above the row checksums, which so cover the compressed rows, the dictionaries and the
+//! catalog: zstd is given no byte that has changed on disk. Each frame also has the checksum of its
+//! value, against faults in memory or in the library.
+//!
+//! An engine without compression has no hidden row, and stays in the format of earlier releases.
+
+#![forbid(unsafe_code)]
+
+mod backoff;
+mod catalog;
+mod frame;
+mod learner;
+mod rewrite;
+mod sample;
+mod view;
+mod write;
+
+use std::ops::ControlFlow;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+use engine_api::{
+    About, Batch, Compression, Durability, Engine, EngineError, Op, Reclaimed, Table, ValueFile,
+    View,
+};
+use engine_checked::Checked;
+use engine_shared::poison::Poison;
+use engine_shared::reclaim::ReclaimLock;
+use parking_lot::{Mutex, RwLock};
+
+use catalog::is_hidden;
+use frame::{Decoders, Encoder, VALUE_BYTES_MAX, is_frame};
+use learner::Limits;
+use view::CompressedView;
+use write::Writer;
+
+/// How an engine is wrapped.
+#[derive(Clone, Copy, Default, Debug)]
+pub struct Settings {
+    /// Whether to compress new values. With `None`, the engine stays as it is.
+    pub is_on: Option<bool>,
+    /// Whether this is a bulk load, for which no client waits. Commits then wait for the training
+    /// of dictionaries, so that the first rows have one too.
+    pub is_alone: bool,
+    /// The most bytes that a reclaim rewrites in a second, or 0 for no limit.
+    pub reclaim_rate: u64,
+}
+
+/// An engine that can compress.
+pub struct Compressed {
+    inner: Checked,
+    dir: PathBuf,
+    settings: Settings,
+    limits: Limits,
+    writer: Mutex<Writer>,
+    /// A decoder is added before the commit that stores its dictionary, and removed after the one
+    /// that deletes it.
+    decoders: RwLock<Arc<Decoders>>,
+    /// It has its own lock, so that nobody waits for a commit to read it.
+    summary: Mutex<Option<Compression>>,
+    /// The place and kind of the first damage that was found. The next commit fails with it, even
+    /// if the reader only logged it.
+    damage: OnceLock<(String, &'static str)>,
+    poison: Poison,
+    reclaiming: ReclaimLock,
+}
+
+impl Compressed {
+    /// Wraps `inner`, whose files are in `dir`. Opening writes nothing: the next commit or reclaim
+    /// records a changed setting.
+    ///
+    /// # Errors
+    /// `Corrupt` if the catalog or a dictionary is damaged or lost.
+    pub fn open(inner: Checked, dir: &Path, settings: Settings) -> Result<Self, EngineError> {
+        let mut engine = Compressed {
+            inner,
+            dir: dir.to_path_buf(),
+            settings,
+            limits: Limits::DEFAULT,
+            writer: Mutex::default(),
+            decoders: RwLock::default(),
+            summary: Mutex::default(),
+            damage: OnceLock::new(),
+            poison: Poison::default(),
+            reclaiming: ReclaimLock::default(),
+        };
+        let mut writer = Writer::default();
+        engine.load(&mut writer)?;
+        engine.settings.is_on.get_or_insert(writer.catalog.is_on);
+        engine.publish(&writer.catalog);
+        engine.writer = Mutex::new(writer);
+        Ok(engine)
+    }
+
+    /// Whether new values are compressed. The engine of an earlier release first needs its row
+    /// checksums.
+    fn is_on(&self) -> bool {
+        self.settings.is_on == Some(true) && self.inner.has_checksums()
+    }
+
+    fn open_view(&self) -> Result<CompressedView<'_>, EngineError> {
+        // No decoder can be added or removed while the view is opened.
+        let decoders = self.decoders.read();
+        let stored = self.inner.view()?;
+        Ok(CompressedView { engine: self, stored, decoders: Arc::clone(&decoders) })
+    }
+
+    /// Runs `work` under the writer's lock. If `work` fails, no later commit may succeed.
+    fn as_writer<T>(
+        &self,
+        work: impl FnOnce(&mut Writer) -> Result<T, EngineError>,
+    ) -> Result<T, EngineError> {
+        let mut writer = self.writer.lock();
+        self.poison.check()?;
+        let result = match self.damage.get() {
+            Some((at, what)) => Err(EngineError::Corrupt { at: at.clone(), what: (*what).into() }),
+            None => work(&mut writer),
+        };
+        result.map_err(|error| self.poison.stop(error))
+    }
+
+    /// Records damage, and returns its error.
+    fn corrupt(&self, table: Table, key: &[u8], what: &'static str) -> EngineError {
+        let at = format!("{}, table {table}, key {}", self.dir.display(), key.escape_ascii());
+        self.damage.get_or_init(|| (at.clone(), what));
+        EngineError::Corrupt { at, what: what.to_owned() }
+    }
+
+    fn refuse_unstorable(&self, batch: &Batch) -> Result<(), EngineError> {
+        batch.refuse_empty_keys()?;
+        for Op::Put { table, key, .. } | Op::Delete { table, key } in &batch.ops {
+            if is_hidden(*table, key) {
+                return Err(EngineError::Unusable(format!(
+                    "the key {} of table {table} is reserved for compression",
+                    key.escape_ascii()
+                )));
+            }
+        }
+        let fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX && self.inner.has_checksums();
+        match write::values(batch).all(|value| !is_frame(value) || fits(value)) {
+            true => Ok(()),
+            false => Err(EngineError::Unusable(
+                "a value for table key begins like a zstd frame, and cannot be stored in one"
+                    .into(),
+            )),
+        }
+    }
+
+    fn rewrite_and(
+        &self,
+        rate: u64,
+        reclaim: impl FnOnce() -> Result<Reclaimed, EngineError>,
+    ) -> Result<Reclaimed, EngineError> {
+        let _running = self.reclaiming.begin();
+        let before = self.inner.size()?;
+        self.rewrite(rate)?;
+        self.reclaiming.check()?;
+        Ok(Reclaimed { before, ..reclaim()? })
+    }
+}
+
+impl Engine for Compressed {
+    fn about(&self) -> &'static About {
+        self.inner.about()
+    }
+
+    fn others_read(&self) -> bool {
+        self.inner.others_read()
+    }
+
+    fn row_files(&self) -> Vec<PathBuf> {
+        self.inner.row_files()
+    }
+
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
+        Ok(Box::new(self.open_view()?))
+    }
+
+    fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
+        self.as_writer(|writer| {
+            self.refuse_unstorable(batch)?;
+            match batch.is_empty() {
+                true => self.inner.commit(batch, durability),
+                false => self.write(writer, batch, durability),
+            }
+        })
+    }
+
+    fn size(&self) -> Result<u64, EngineError> {
+        self.inner.size()
+    }
+
+    /// Counts the values uncompressed, so that what fits the quota also fits it in etcd.
+    fn size_in_use(&self) -> Result<u64, EngineError> {
+        Ok(self.inner.size_in_use()? + self.compression().map_or(0, |now| now.saved_bytes))
+    }
+
+    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+        self.inner.size_after_reclaim()
+    }
+
+    fn reclaim_room(&self) -> Option<u64> {
+        self.inner.reclaim_room()
+    }
+
+    fn reuses_free_space(&self) -> bool {
+        self.inner.reuses_free_space()
+    }
+
+    fn value_file(&self) -> Option<ValueFile> {
+        let file = self.inner.value_file()?;
+        // A long value may shrink into a small row, so it is sure of only what both files have.
+        let shared = ValueFile { free_bytes: file.free_bytes.min(file.other_free_bytes), ..file };
+        Some(if self.is_on() { shared } else { file })
+    }
+
+    fn compression(&self) -> Option<Compression> {
+        *self.summary.lock()
+    }
+
+    fn reclaim(&self) -> Result<Reclaimed, EngineError> {
+        self.rewrite_and(self.settings.reclaim_rate, || self.inner.reclaim())
+    }
+
+    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.rewrite_and(0, || self.inner.reclaim_alone())
+    }
+
+    fn cancel_reclaim(&self) {
+        self.reclaiming.cancel();
+        self.inner.cancel_reclaim();
+    }
+
+    fn has_checksums(&self) -> bool {
+        self.inner.has_checksums()
+    }
+
+    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        self.inner.add_checksums(bytes)
+    }
+
+    fn scrub_files(
+        &self,
+        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
+    ) -> Result<ControlFlow<()>, EngineError> {
+        self.inner.scrub_files(pace)
+    }
+}
+
+/// Tells what rows would take in a new engine, for checks of disk space.
+pub struct Estimator(Option<Encoder>);
+
+impl Estimator {
+    pub fn new(compresses: bool) -> Self {
+        Estimator(compresses.then(Encoder::default))
+    }
+
+    /// Returns the length of the key and the stored value. It uses no dictionary, so an engine
+    /// usually takes less.
+    pub fn row_bytes(&mut self, table: Table, key: &[u8], value: &[u8]) -> u64 {
+        let encoder = self.0.as_mut().filter(|_| table == Table::Key);
+        (key.len() + encoder.map_or(value.len(), |encoder| encoder.stored_bytes(value))) as u64
+    }
+}
+
+/// Decodes any bytes as a row and as a dictionary.
+#[doc(hidden)]
+pub fn fuzz(bytes: &[u8]) {
+    frame::fuzz(bytes);
+}
+
+#[cfg(test)]
+mod tests;
