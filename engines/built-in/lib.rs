@@ -8,7 +8,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{About, Engine, EngineError, OptionError, Options};
+use engine_checked::Checked;
+use engine_compressed::{Compressed, Settings};
+use engine_shared::compression;
+use engine_shared::reclaim::reclaim_rate;
 
+pub use engine_compressed::Estimator;
 pub use location::Home;
 
 pub mod list;
@@ -27,6 +32,9 @@ pub struct BuiltIn {
     /// the option's value.
     memory: &'static [(&'static str, u64)],
     overhead: Overhead,
+    /// Whether a new engine compresses its values if the options leave that open, or `None` if the
+    /// engine is not wrapped for that.
+    compresses_new: Option<bool>,
 }
 
 /// The disk space that a new engine takes besides its rows.
@@ -58,7 +66,9 @@ static REDB: BuiltIn = BuiltIn {
     memory: &[("cache-bytes", 150)],
     dir: Some("engine-redb"),
     overhead: Overhead { paged_bytes_max: 2 << 10, ..Overhead::DEFAULT },
-    open: |dir, options| checked(engine_redb::Redb::open(dir, options)?, dir),
+    // The default for new directories. docs/engines.md ("Compression") states it.
+    compresses_new: Some(false),
+    open: |dir, options| compressed(&REDB, engine_redb::Redb::open, dir, options),
 };
 
 static MEMORY: BuiltIn = BuiltIn {
@@ -66,6 +76,7 @@ static MEMORY: BuiltIn = BuiltIn {
     memory: &[],
     dir: None,
     overhead: Overhead::DEFAULT,
+    compresses_new: None,
     open: |_, _| Ok(Arc::new(engine_memory::Memory::new())),
 };
 
@@ -74,7 +85,8 @@ static LMDB: BuiltIn = BuiltIn {
     memory: &[],
     dir: Some("engine-lmdb"),
     overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
-    open: |dir, options| checked(engine_lmdb::Lmdb::open(dir, options)?, dir),
+    compresses_new: Some(false),
+    open: |dir, options| compressed(&LMDB, engine_lmdb::Lmdb::open, dir, options),
 };
 
 static FJALL: BuiltIn = BuiltIn {
@@ -82,6 +94,7 @@ static FJALL: BuiltIn = BuiltIn {
     memory: &[("cache-bytes", 100), ("memtable-bytes", 300)],
     dir: Some("engine-fjall"),
     overhead: Overhead { paged_bytes_max: 0, slack_bytes_max: 96 << 20 },
+    compresses_new: None,
     open: |dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
 };
 
@@ -90,13 +103,31 @@ static BBOLT: BuiltIn = BuiltIn {
     memory: &[("cache-bytes", 150)],
     dir: Some(SHARED),
     overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
+    compresses_new: None,
     open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
 
 /// Wraps `engine` with row checksums. bbolt is not wrapped, because the checksums are stored as
 /// hidden rows and etcd must be able to read its file.
 fn checked(engine: impl Engine, dir: &Path) -> Result<Arc<dyn Engine>, EngineError> {
-    Ok(Arc::new(engine_checked::Checked::open_in(Arc::new(engine), dir)?))
+    Ok(Arc::new(Checked::open_in(Arc::new(engine), dir)?))
+}
+
+/// Opens an engine, and wraps it with row checksums and compression.
+fn compressed<E: Engine>(
+    kind: &BuiltIn,
+    open: fn(&Path, &Options) -> Result<E, EngineError>,
+    dir: &Path,
+    options: &Options,
+) -> Result<Arc<dyn Engine>, EngineError> {
+    let is_new = dir.read_dir().map_or(true, |mut files| files.next().is_none());
+    let settings = Settings {
+        is_on: compression::chosen(options).or(kind.compresses_new.filter(|_| is_new)),
+        is_alone: options.is_alone(),
+        reclaim_rate: reclaim_rate(options),
+    };
+    let checked = Checked::open_in(Arc::new(open(dir, options)?), dir)?;
+    Ok(Arc::new(Compressed::open(checked, dir, settings)?))
 }
 
 /// All built-in engines, the default first.
@@ -184,6 +215,16 @@ impl BuiltIn {
     /// Returns what a new engine takes besides its rows, for estimates of its size.
     pub fn overhead(&self) -> Overhead {
         self.overhead
+    }
+
+    /// Whether the engine has the option [`compression::COMPRESSION`].
+    pub fn can_compress(&self) -> bool {
+        self.compresses_new.is_some()
+    }
+
+    /// Whether a new engine with these options compresses its values.
+    pub fn compresses_new(&self, options: &Options) -> bool {
+        self.compresses_new.is_some_and(|default| compression::chosen(options).unwrap_or(default))
     }
 
     /// Opens the engine in a directory, which is created if it is missing. An engine without files
@@ -275,6 +316,30 @@ mod tests {
             let dir = engine.dir(data.path()).unwrap_or_else(|| data.path().to_path_buf());
             let opened = engine.open(&dir, &Options::defaults(engine.about)).unwrap();
             assert_eq!(opened.name(), engine.name());
+        }
+    }
+
+    #[test]
+    fn compression_lasts_until_it_is_turned_off_and_the_quota_does_not_see_it() {
+        use engine_api::{Batch, Durability, Table};
+
+        for kind in ALL.iter().filter(|kind| kind.can_compress()) {
+            let dir = tempfile::tempdir().unwrap();
+            let (mut sizes, mut batch) = (Vec::new(), Batch::default());
+            for n in 0..1000_u32 {
+                batch.put(Table::Key, n.to_be_bytes().to_vec(), format!("{n:9}").repeat(900));
+            }
+            for (word, is_on) in [("none", 0), ("auto", 0), ("zstd", 1), ("auto", 1), ("none", 0)] {
+                let given = [("compression".to_owned(), word.to_owned())].into();
+                let engine = kind.open(dir.path(), &Options::new(kind.about, &given).unwrap());
+                let engine = engine.unwrap();
+                engine.commit(&std::mem::take(&mut batch), Durability::Durable).unwrap();
+                engine.reclaim().unwrap();
+                assert_eq!(engine.compression().is_some(), is_on == 1, "{kind:?}, {word}");
+                assert_eq!(engine.size().unwrap() < 1 << 20, is_on == 1, "{kind:?}, {word}");
+                sizes.push(engine.size_in_use().unwrap());
+            }
+            assert!(sizes.iter().all(|size| size.abs_diff(sizes[0]) < sizes[0] / 10), "{sizes:?}");
         }
     }
 

@@ -71,6 +71,7 @@ use engine_api::{
     About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
     Reclaimed, Survives, View,
 };
+use engine_shared::compression::COMPRESSION;
 use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, sync_new_dir};
 use engine_shared::long_keys::LongKeys;
 use engine_shared::poison::Poison;
@@ -130,6 +131,7 @@ pub const ABOUT: About = About {
                    file beyond memory",
         },
         RECLAIM_RATE,
+        COMPRESSION,
     ],
 };
 

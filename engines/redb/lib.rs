@@ -44,6 +44,7 @@ use engine_api::{
     About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
     Reclaimed, Survives, View,
 };
+use engine_shared::compression::COMPRESSION;
 use engine_shared::files::{
     Lock, create_dir, exists, failed, lock, remove_if_there, restrict, sync_new_dir,
 };
@@ -81,6 +82,7 @@ pub const ABOUT: About = About {
             help: "memory for pages read and not yet written",
         },
         RECLAIM_RATE,
+        COMPRESSION,
     ],
 };
 

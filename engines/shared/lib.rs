@@ -1,5 +1,6 @@
 //! Code shared by the file-based storage engines.
 //!
+//! - [`compression`] is the option that turns compression on.
 //! - [`files`] locks directories, restricts their permissions, and syncs them.
 //! - [`file_id`] detects that an open file was deleted or replaced.
 //! - [`reclaim`] defragments an engine by copying its rows to a new file, while commits continue.
@@ -18,6 +19,7 @@ compile_error!(
      On other systems it runs in a container or a virtual machine."
 );
 
+pub mod compression;
 pub mod deferred_delete;
 pub mod file_id;
 pub mod files;

@@ -12,8 +12,8 @@ use serde::Serialize;
 use crate::access::Access;
 use crate::connections::Server;
 use crate::error::{Code, Error};
+use crate::problems::{MIB, critical, of_limits, warning};
 pub use crate::problems::{Problem, Severity};
-use crate::problems::{critical, of_limits, warning};
 use crate::roster::{Listed, Roster};
 use crate::trends::FSYNCS_MIN;
 use crate::verdict::{Claim, Health, Verdict, no_quorum};
@@ -245,6 +245,14 @@ impl Report {
             let checks = "compaction, fsyncs, elections, version, certificates, limits and backup";
             return self.skip(format!("{checks} of {name}"), why);
         };
+        if let Some((live, stored)) = metrics.compressed() {
+            self.notes.push(format!(
+                "{name} stores {:.1} MiB of data in {:.1} MiB, by compression. The quota counts \
+                 the first figure.",
+                live / MIB,
+                stored / MIB
+            ));
+        }
         if metrics.histograms.get("walFsync").is_none_or(|fsyncs| fsyncs.count < FSYNCS_MIN) {
             self.skip(format!("the fsyncs of {name}"), "too few since its start");
         }

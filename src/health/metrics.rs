@@ -24,7 +24,7 @@ const COUNTERS: [(&str, &str); 11] = [
 ];
 
 /// If a name is listed twice, the later metric wins if the member exports it.
-const GAUGES: [(&str, &str); 10] = [
+const GAUGES: [(&str, &str); 11] = [
     ("keys", "etcd_debugging_mvcc_keys_total"),
     ("watchers", "etcd_debugging_mvcc_watcher_total"),
     ("slowWatchers", "etcd_debugging_mvcc_slow_watcher_total"),
@@ -34,6 +34,7 @@ const GAUGES: [(&str, &str); 10] = [
     ("startTime", "process_start_time_seconds"),
     ("quotaUsedBytes", "etcd_mvcc_db_total_size_in_bytes"),
     ("quotaUsedBytes", "quorate_db_live_bytes"),
+    ("storedBytes", "quorate_db_stored_bytes"),
     ("admissionWaiting", "quorate_admission_waiting"),
 ];
 
@@ -278,6 +279,17 @@ pub(super) struct Repair {
 }
 
 impl Metrics {
+    /// Returns the live bytes and what they take in the engine, if that is less.
+    pub(super) fn compressed(&self) -> Option<(f64, f64)> {
+        let (live, stored) = (self.gauges.get("quotaUsedBytes")?, self.gauges.get("storedBytes")?);
+        (stored < live).then_some((*live, *stored))
+    }
+
+    /// The bytes that compression saves.
+    pub(super) fn saved_bytes(&self) -> f64 {
+        self.compressed().map_or(0.0, |(live, stored)| live - stored)
+    }
+
     pub fn read(text: &str) -> Self {
         let page = Page::parse(text);
         let sums = |names: &[(&'static str, &str)]| {

@@ -72,5 +72,6 @@ fn missing_compaction(cluster: &Cluster, member: &Member) -> Option<Problem> {
     let days = uptime_days(cluster, member).filter(|days| *days > 1.0)?;
     let is_old = revisions > HISTORY_DAYS * metrics.counters.get("puts")? / days;
     let title = format!("Compaction seems to have stopped: the history has {revisions} revisions");
-    (is_old && status.db_size_in_use > status.quota? / 4).then(|| warning(title, advice))
+    let in_use = status.db_size_in_use + metrics.saved_bytes() as i64;
+    (is_old && in_use > status.quota? / 4).then(|| warning(title, advice))
 }

@@ -21,6 +21,7 @@ pub mod ledger_file;
 pub mod limits_file;
 pub mod lineage_file;
 pub mod lock;
+pub mod member_engine;
 pub mod offline;
 pub mod outgoing;
 pub mod page_cache;

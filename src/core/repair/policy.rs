@@ -15,6 +15,9 @@ pub struct Offer {
     pub has_leader: bool,
     pub is_leader: bool,
     pub live_bytes: u64,
+    /// What they take in its engine, if that holds compressed values.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub stored_bytes: Option<u64>,
 }
 
 /// The state of a peer.
@@ -130,7 +133,13 @@ mod tests {
     use super::Need::{AtLeast, Barrier};
     use super::*;
 
-    const OFFER: Offer = Offer { applied: 10, has_leader: true, is_leader: false, live_bytes: 0 };
+    const OFFER: Offer = Offer {
+        applied: 10,
+        has_leader: true,
+        is_leader: false,
+        live_bytes: 0,
+        stored_bytes: None,
+    };
     const FOLLOWER: Health = Health::Sound(OFFER);
     const LEADER: Health = Health::Sound(Offer { is_leader: true, ..OFFER });
     const LEADERLESS: Health = Health::Sound(Offer { has_leader: false, ..OFFER });

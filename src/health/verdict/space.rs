@@ -71,7 +71,14 @@ fn is_short(member: &Member) -> bool {
 fn lacks_room_for_snapshot(cluster: &Cluster, member: &Member) -> Option<Problem> {
     let room = (member.metrics.as_ref()?.signs.disk?.data.free - SNAPSHOT_KEEPS).max(0.0);
     // etcd sends its whole file, and Quorate its live bytes. Each counts the same for its quota.
-    let sent = |other: &Member| other.metrics.as_ref()?.gauges.get("quotaUsedBytes").copied();
+    let compresses = member.metrics.as_ref()?.compressed().is_some();
+    let sent = |other: &Member| {
+        let metrics = other.metrics.as_ref()?;
+        // If both compress, the receiver asks for twice what the sender's rows take.
+        let compressed = metrics.compressed().filter(|_| compresses);
+        let compressed = compressed.map(|(live, stored)| live.min(2.0 * stored));
+        compressed.or(metrics.gauges.get("quotaUsedBytes").copied())
+    };
     let senders = cluster.voters().filter(|other| other.id != member.id);
     let needed = senders.filter_map(sent).reduce(f64::max).filter(|needed| *needed > room)?;
     let advice = format!(
@@ -176,7 +183,8 @@ enum Filler {
 fn filler(cluster: &Cluster, member: &Member, status: &Status) -> Filler {
     if let Some(live) = cluster.live_bytes {
         // A page is about half full at worst.
-        let is_small = (live as f64) < 0.4 * status.db_size_in_use as f64;
+        let saved = member.metrics.as_ref().map_or(0.0, |metrics| metrics.saved_bytes());
+        let is_small = (live as f64) < 0.4 * (status.db_size_in_use as f64 + saved);
         return if is_small { Filler::History } else { Filler::LiveKeys };
     }
     let gauge = |name| member.metrics.as_ref()?.gauges.get(name).copied();

@@ -234,6 +234,26 @@ fn disk_remedy(volumes: [u64; 3], [file, in_use]: [i64; 2], more: &str) -> (Stri
 }
 
 #[test]
+fn a_snapshot_needs_less_room_if_both_members_compress() {
+    let sizes = |live: u64, stored: u64| {
+        format!("quorate_db_live_bytes {}\nquorate_db_stored_bytes {}\n", live << 20, stored << 20)
+    };
+    for (sender, receiver, is_warned) in [(900, 900, false), (900, 9000, true), (9000, 900, true)] {
+        let mut cluster = sound(3, &sizes(9000, sender));
+        let (size, free) = (9000_u64 << 20, 2000_u64 << 20);
+        let page = format!(
+            "{}quorate_disk_room_bytes {free}\nquorate_disk_size_bytes{{dir=\"data\"}} {size}\n\
+             quorate_disk_free_bytes{{dir=\"data\"}} {free}",
+            sizes(9000, receiver)
+        );
+        cluster.members[1].metrics = Some(Metrics::read(&page));
+        cluster.judge();
+        let title = "m2 has little room to receive a snapshot";
+        assert_eq!(cluster.problems.iter().any(|it| it.title == title), is_warned);
+    }
+}
+
+#[test]
 fn a_member_without_room_for_a_snapshot_gets_a_warning() {
     for (live_mib, is_warned) in [(1900_u64, false), (2100, true)] {
         let mut cluster = sound(3, &format!("quorate_db_live_bytes {}", live_mib << 20));

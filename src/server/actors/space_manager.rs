@@ -108,7 +108,9 @@ impl SpaceManager {
         }
         let judgement = self.decide(|account, facts| account.judge(facts));
         self.report(judgement.is_short);
-        self.metrics.disk_copy_room_bytes.set(judgement.copy_room.map_or(-1.0, |it| it as f64));
+        let copy_room =
+            judgement.copy_room.map(|it| it.saturating_sub(self.shared.rewrite_bytes()));
+        self.metrics.disk_copy_room_bytes.set(copy_room.map_or(-1.0, |it| it as f64));
         self.shared.disk.publish(&judgement);
         for handle in judgement.revoked.iter().filter_map(|claim| self.claims.get(claim)) {
             handle.revoke();

@@ -44,12 +44,13 @@ impl Member {
 
     fn sample_space(&self) -> Option<Sample> {
         let (shared, now) = (&self.shared, self.now());
+        let room = shared.disk.copy_room().map(|room| room.saturating_sub(shared.rewrite_bytes()));
         Some(Sample {
             now: shared.now(),
             file: shared.sizes().physical,
             used: now.engine.size_after_reclaim().ok()?,
             physical_quota: self.limits.quota.physical,
-            copy_bytes_max: shared.disk.copy_room().filter(|_| now.engine.reclaim_room().is_none()),
+            copy_bytes_max: room.filter(|_| now.engine.reclaim_room().is_none()),
             is_disk_short: shared.disk.notice().is_short,
             are_writes_refused: now.alarms.any(pb::AlarmType::Nospace),
         })

@@ -144,7 +144,8 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
 async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
     let engine = member.published().engine.clone();
     let bytes = engine.size_after_reclaim().map_err(|error| member.engine_error(&error))?;
-    if let Ok(claim) = member.shared.claim_space(Writer::Defragmentation, bytes).await {
+    let rewrite = member.shared.rewrite_bytes();
+    if let Ok(claim) = member.shared.claim_space(Writer::Defragmentation, bytes + rewrite).await {
         return Ok(claim);
     }
     if engine.reclaim_room().is_some() {
@@ -155,7 +156,7 @@ async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
     }
     // An engine may count a page as used although deletes have left most of it empty.
     let packed = blocking(move || packed_bytes(&*engine)).await.map_err(|_| status::stopped())?;
-    let bytes = bytes.min(packed.map_err(|error| member.engine_error(&error))?);
+    let bytes = bytes.min(packed.map_err(|error| member.engine_error(&error))?) + rewrite;
     let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
     claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
 }

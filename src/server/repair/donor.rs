@@ -169,6 +169,7 @@ impl Donor {
             has_leader: self.member.leader().is_some(),
             is_leader: self.member.is_leading(),
             live_bytes: self.shared.sizes().live,
+            stored_bytes: self.shared.stored_bytes(),
         })
     }
 

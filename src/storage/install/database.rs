@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use engine_api::{Batch, Durability, Engine, Table, View};
 use engine_bbolt::PageSums;
-use engine_built_in::{Home, Overhead};
+use engine_built_in::{Estimator, Home, Overhead};
 use engine_shared::replace::follow_links;
 use failpoint::failpoint;
 use quorate_core::apply::{StoredState, membership_recovery};
@@ -101,9 +101,10 @@ impl Installer {
         let Overhead { paged_bytes_max, slack_bytes_max } = self.overhead;
         let (reader, mut needed) =
             (Reader::open(file).map_err(damaged(path))?, slack_bytes_max.min(size));
+        let mut estimator = Estimator::new((self.compresses)());
         for table in Table::ALL {
             reader.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-                needed += loaded_row_bytes((key.len() + value.len()) as u64, paged_bytes_max);
+                needed += loaded_row_bytes(estimator.row_bytes(table, key, value), paged_bytes_max);
                 ControlFlow::Continue(())
             })?;
         }

@@ -125,6 +125,8 @@ pub struct Installer {
     server: Version,
     arrivals: Arrivals,
     overhead: Overhead,
+    /// Tells whether the engine for a snapshot will compress its values.
+    compresses: Arc<dyn Fn() -> bool + Send + Sync>,
 }
 
 impl Installer {
@@ -146,6 +148,7 @@ impl Installer {
             server,
             arrivals,
             overhead: Overhead::DEFAULT,
+            compresses: Arc::new(|| false),
         }
     }
 
@@ -159,6 +162,20 @@ impl Installer {
     #[must_use]
     pub fn with_overhead(self, overhead: Overhead) -> Self {
         Installer { overhead, ..self }
+    }
+
+    /// Sets how to tell whether the engine for a snapshot will compress its values.
+    #[must_use]
+    pub fn with_compression(self, compresses: impl Fn() -> bool + Send + Sync + 'static) -> Self {
+        Installer { compresses: Arc::new(compresses), ..self }
+    }
+
+    /// Estimates the disk space for a stream of `live` bytes, which take `stored` bytes in the
+    /// sender's engine if that compresses.
+    pub fn stream_bytes(&self, live: u64, stored: Option<u64>) -> u64 {
+        // The new engine learns its dictionaries as the rows arrive, and its pages have padding.
+        let compressed = stored.filter(|_| (self.compresses)()).map(|it| it.saturating_mul(2));
+        compressed.map_or(live, |bytes| bytes.min(live))
     }
 
     /// The snapshot directory.

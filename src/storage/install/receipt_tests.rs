@@ -205,6 +205,29 @@ fn a_file_is_refused_unless_its_engine_fits_in_place_of_the_old_one() {
     receipt.check_room(1 << 20).unwrap();
 }
 
+#[test]
+fn an_engine_that_compresses_needs_less_room() {
+    let mut needs = Vec::new();
+    for compresses in [false, true] {
+        let (disk, dir) = (MemDisk::new(), Path::new("/member"));
+        let snaps = SnapDir::open(Arc::new(disk.clone()), &dir.join("snap")).unwrap();
+        let open: OpenEngine = Arc::new(|_| Ok(Arc::new(engine_memory::Memory::new())));
+        let home = Some(Home::own(dir.join("engine")));
+        let installer = Installer::new(Arc::new(disk.clone()), snaps, home, open, version())
+            .with_compression(move || compresses);
+        let streams = [None, Some(10), Some(70)].map(|stored| installer.stream_bytes(100, stored));
+        assert_eq!(streams, [100, if compresses { 20 } else { 100 }, 100]);
+        let mut receipt = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
+        receipt.write(&sent(9, Form::File)).unwrap();
+        disk.report_space(Some(Space { free: 0, size: 1 << 30, inodes: None }));
+        let Err(InstallError::NoRoom { needed, .. }) = receipt.check_room(0) else {
+            panic!("a full disk has room");
+        };
+        needs.push(needed);
+    }
+    assert!(needs[1] < needs[0] * 3 / 4, "{needs:?}");
+}
+
 /// Marks the point from which the WAL may have recorded the snapshot.
 const RECEIVED: &[u8] = b"received";
 

@@ -28,8 +28,7 @@ use crate::FileError;
 use crate::bulk_load::foreign_buckets;
 use crate::disk::{Disk, OpenMode, OsDisk};
 use crate::snap_dir::SnapDir;
-use engine_built_in::BuiltIn;
-use engine_built_in::Home;
+use engine_built_in::{BuiltIn, Estimator, Home};
 use quorate_core::bbolt::Reader;
 use quorate_core::mvcc::saved_index::MARKS;
 
@@ -154,11 +153,17 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     let left_out = left_out(&home)?;
     let (log_entries, mended) = settle(&source, &old, &work.join("snap"))?;
     let old_view = old.view()?;
-    let (rows, bytes) = count(&old, &*old_view, job)?;
+    let (rows, bytes) = count(&old, &*old_view, Estimator::new(false), job)?;
     let expected = hash_kv(&*old_view).map_err(|error| old.unreadable(error))?;
     job.check()?;
 
-    check_free_space(target.dir(), bytes, "conversion")?;
+    let mut has_room = check_free_space(target.dir(), bytes, "conversion");
+    // Compressing all rows for an estimate is slow, so that is only done if it matters.
+    if has_room.is_err() && plan.engine.compresses_new(&plan.options) {
+        let (_, stored) = count(&old, &*old_view, Estimator::new(true), job)?;
+        has_room = check_free_space(target.dir(), stored, "conversion");
+    }
+    has_room?;
     let home = plan.engine.home_in(&work).expect("it has files");
     let new = NamedEngine::open(plan.engine, home.dir.clone(), &plan.options.clone().alone())?;
     job.progress.step("writing", bytes);
@@ -204,16 +209,22 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     })
 }
 
-/// Counts the rows and bytes of all tables.
-fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64), OfflineError> {
+/// Counts the rows of all tables, and their bytes by `estimator`.
+fn count(
+    old: &NamedEngine,
+    view: &dyn View,
+    mut estimator: Estimator,
+    job: &Job<'_>,
+) -> Result<(u64, u64), OfflineError> {
     let about = old.engine.size_in_use().map_err(|error| old.failed(error))?;
     job.progress.step("reading", about);
-    let (mut rows, mut bytes, mut reported) = (0, 0, 0);
+    let (mut rows, mut bytes, mut stored, mut reported) = (0, 0, 0, 0);
     for table in Table::ALL {
         let mut stopped = Ok(());
         view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
             rows += 1;
             bytes += (key.len() + value.len()) as u64;
+            stored += estimator.row_bytes(table, key, value);
             if bytes - reported >= LOOK_BYTES {
                 job.progress.add(bytes - reported);
                 reported = bytes;
@@ -224,7 +235,7 @@ fn count(old: &NamedEngine, view: &dyn View, job: &Job<'_>) -> Result<(u64, u64)
         .map_err(|error| old.failed(error))?;
         stopped?;
     }
-    Ok((rows, bytes))
+    Ok((rows, stored))
 }
 
 /// Rejects a directory on which no member would start. Corrects the membership in `old`, which is a

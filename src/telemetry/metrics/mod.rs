@@ -418,7 +418,11 @@ catalogue! {
 
     ["Quorate: storage"]
     db_live_bytes: Gauge = "quorate_db_live_bytes", [], NONE,
-        "Bytes of the storage engine that hold data, MVCC history included.";
+        "Bytes of the storage engine that hold data, MVCC history included. Values count uncompressed.";
+    db_stored_bytes: Gauge = "quorate_db_stored_bytes", [], NONE,
+        "What the live bytes take in the storage engine: less if it compresses values.";
+    db_dictionaries: Gauge = "quorate_db_dictionaries", [], NONE,
+        "Compression dictionaries in the storage engine. At 24, none is learned until a compaction or a defragmentation frees one.";
     db_physical_bytes: Gauge = "quorate_db_physical_bytes", [], NONE,
         "Bytes that the storage engine takes from the disk.";
     quota_live_bytes: Gauge = "quorate_quota_live_bytes", [], NONE,

@@ -14,6 +14,8 @@
 //! So the gauges show the true sizes, but an adjusted quota: *the file size at which a limit is
 //! reached, if the proportion of free space stays the same*. While the files are smaller than half
 //! the configured quota, no alert is close to firing, and the gauge shows the configured quota.
+//! Compressed values are the exception: their files are smaller than the live bytes, and the gauge
+//! is lower in proportion.
 //!
 //! The gauges `quorate_db_*` and `quorate_quota_*` show the plain sizes and limits.
 
@@ -63,8 +65,12 @@ impl Metrics {
         // Padding counts as in use, although it does not count towards the quota. An engine error
         // is ignored here, because the next write reports it.
         let padded = engine.size_after_reclaim().unwrap_or(0).min(sizes.physical);
+        let compression = engine.compression().unwrap_or_default();
+        let saved = compression.saved_bytes.min(sizes.live) as f64;
         self.db_size.set(total);
-        self.db_size_in_use.set(in_use.max(padded as f64));
+        self.db_size_in_use.set((in_use - saved).max(padded as f64));
+        self.db_stored_bytes.set(sizes.live as f64 - saved);
+        self.db_dictionaries.set(compression.dictionaries as f64);
         self.quota_backend_bytes.set(shown);
         self.db_live_bytes.set(sizes.live as f64);
         self.db_physical_bytes.set(sizes.physical as f64);
@@ -92,7 +98,7 @@ mod tests {
     #[test]
     fn the_share_shown_is_that_of_the_nearer_limit() {
         for physical in [0.001, 0.5, 1.0, 1.5, 2.0, 3.0, 3.9, 4.2] {
-            for share in [0.01, 0.2, 0.5, 0.9, 1.0, 1.2] {
+            for share in [0.01, 0.2, 0.5, 0.9, 1.0, 1.2, 4.0, 14.0] {
                 let (live, sizes) = (physical * share, sizes(physical, physical * share));
                 let shown = Space::shown(QUOTA, sizes, Reclaim::Online);
                 let (used, near) = (shown.total / shown.quota, (live / 2.0).max(physical / 4.0));
@@ -163,6 +169,13 @@ mod tests {
             case("more free space than data", |_| (3.0, 1.0), &[FREE]),
             case("live bytes near the quota", |_| (2.1, 1.96), &[LOW]),
             case("live bytes near the quota in large files", |_| (3.5, 1.96), &[LOW]),
+            case("compressed", |_| (0.2, 1.0), &[]),
+            case("compressed, live bytes near the quota", |_| (0.3, 1.96), &[LOW]),
+            case(
+                "compressed, data grows",
+                |hours| (0.08 + 0.04 * hours, 0.4 + 0.2 * hours),
+                &[GROWS],
+            ),
             case("files near their bound", |_| (3.9, 0.8), &[LOW, FREE]),
             case("compacted an hour ago", |hours| (2.1, if hours < 5.0 { 1.96 } else { 1.2 }), &[]),
             case("data grows", |hours| (0.4 + 0.2 * hours, 0.4 + 0.2 * hours), &[GROWS]),

@@ -55,6 +55,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_wal_unsynced_entries", "tests/faults/crash/ahead.rs"),
     ("quorate_snapshot_transfer_bytes", "tests/faults/cluster/transfer.rs"),
     ("quorate_snapshot_transfer_size_bytes", "tests/faults/cluster/transfer.rs"),
+    ("quorate_db_dictionaries", "tests/internals/engines/compression.rs"),
     ("quorate_disk_short", "tests/faults/space/cluster.rs"),
     ("quorate_disk_copy_room_bytes", "tests/faults/space/file_systems.rs"),
     ("quorate_disk_waiting", "tests/faults/space/cluster.rs"),

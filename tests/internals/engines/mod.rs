@@ -5,6 +5,7 @@
 use crate::kit::process;
 
 mod checksums;
+mod compression;
 mod convert;
 mod docs;
 mod etcd;

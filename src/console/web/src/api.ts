@@ -197,7 +197,7 @@ export interface MemberMetrics {
       number
     >
   >;
-  /** `quotaUsedBytes` is what counts against MemberStatus.quota. */
+  /** `quotaUsedBytes` is what counts against MemberStatus.quota. It takes `storedBytes`: less if compressed. */
   gauges: Partial<
     Record<
       | "keys"
@@ -208,6 +208,7 @@ export interface MemberMetrics {
       | "compactRevision"
       | "startTime"
       | "quotaUsedBytes"
+      | "storedBytes"
       | "admissionWaiting",
       number
     >

@@ -38,6 +38,7 @@ use quorate_storage::index_file::IndexFile;
 use quorate_storage::initial_log::{InitialLog, is_of_restore};
 use quorate_storage::install::{InstallError, Installed, Installer, OpenEngine};
 use quorate_storage::lineage_file::{LineageFile, SavedLineage};
+use quorate_storage::member_engine::MemberEngine;
 use quorate_storage::repair::is_read_error;
 use quorate_storage::snap_dir::{SnapDir, SnapError};
 use quorate_storage::snap_fallback::lost_snapshot_remedy;
@@ -177,18 +178,23 @@ pub fn installer(
     snapshots: &SnapDir,
 ) -> Result<Installer, DirectoryError> {
     let engine = config.storage.engine;
-    let options = engine
-        .options_within(&config.storage.engine_options, config.memory_plan().engine_cache as u64)
+    let dirs = (&*config.member.data_dir, &*config.member.wal_dir());
+    let (given, cache_bytes) = (&config.storage.engine_options, config.memory_plan().engine_cache);
+    let own = MemberEngine::new(disk, dirs, engine, given, cache_bytes as u64)
+        .map(Arc::new)
         .map_err(|error| DirectoryError::Refused(format!("engine-options: {error}")))?;
     // Engines do not report their cache usage, so the metric shows the configured size.
     let used = quorate_telemetry::metrics::Metrics::global().memory_used.with(&["engine_cache"]);
-    used.set(engine.memory_bytes(&options) as f64);
+    used.set(engine.memory_bytes(own.options(false)) as f64);
     let home = engine.home(&config.member.data_dir);
-    let alone = options.clone().alone();
-    let open: OpenEngine = Arc::new(move |dir| engine.open(dir, &options));
-    Ok(Installer::new(disk.clone(), snapshots.clone(), home, open, server_version())
+    let open = |is_alone| -> OpenEngine {
+        let own = own.clone();
+        Arc::new(move |dir| own.open(dir, is_alone))
+    };
+    Ok(Installer::new(disk.clone(), snapshots.clone(), home, open(false), server_version())
         .with_overhead(engine.overhead())
-        .with_open_alone(Arc::new(move |dir| engine.open(dir, &alone))))
+        .with_open_alone(open(true))
+        .with_compression(move || own.compresses_new()))
 }
 
 /// Reads the data directory. For a member without a WAL, the WAL is created from `initial_log`.

@@ -55,6 +55,8 @@ pub const FILE_PATH: &str = "/raft/snapshot";
 pub const HEAD_LAST_PATH: &str = "/quorate/snapshot";
 /// The header with the sender's live bytes, for a database whose head comes last.
 pub const LIVE_BYTES: &str = "X-Quorate-Live-Bytes";
+/// What those bytes take in the sender's engine. Only a sender that compresses has this header.
+const STORED_BYTES: &str = "X-Quorate-Stored-Bytes";
 /// How the connections begin that belong on the `transfer` thread.
 pub const REQUESTS: &[&str] = &["POST /raft/snapshot ", "POST /quorate/snapshot "];
 

@@ -21,7 +21,10 @@ use quorate_storage::install::InstallError;
 use quorate_storage::outgoing::Form;
 use quorate_telemetry::metrics::InFlight;
 
-use super::{Direction, HEAD_LAST_PATH, Incoming, LIVE_BYTES, Progress, ReceiveError, Snapshots};
+use super::{
+    Direction, HEAD_LAST_PATH, Incoming, LIVE_BYTES, Progress, ReceiveError, STORED_BYTES,
+    Snapshots,
+};
 use crate::actors::raft::StepSnapshot;
 use crate::peer::context::PeerContext;
 use crate::peer::raft_routes::{
@@ -36,11 +39,22 @@ const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
 /// took. etcd sends again at once, and would read its whole database all the time.
 const REFUSE_FOR: Duration = Duration::from_secs(5);
 
-fn live_bytes(headers: &HeaderMap) -> u64 {
-    text_of(headers, LIVE_BYTES).and_then(|text| text.parse().ok()).unwrap_or(0)
+/// The sizes of a snapshot whose head comes last.
+#[derive(Clone, Copy)]
+struct StreamSizes {
+    /// The sender's live bytes.
+    live: u64,
+    /// The disk space that this member needs for them.
+    needed: u64,
 }
 
 impl Snapshots {
+    fn stream_sizes(&self, headers: &HeaderMap) -> StreamSizes {
+        let number = |name| text_of(headers, name).and_then(|text| text.parse().ok());
+        let live = number(LIVE_BYTES).unwrap_or(0);
+        StreamSizes { live, needed: self.installer.stream_bytes(live, number(STORED_BYTES)) }
+    }
+
     fn standing_refusal(&self) -> Option<String> {
         let refusal = self.refusal.lock().clone();
         refusal.filter(|(until, _)| Instant::now() < *until).map(|(_, text)| text)
@@ -77,7 +91,7 @@ pub(in crate::peer) async fn offer(
     if let Some(response) = refuse_cluster(net, &headers) {
         return response;
     }
-    let (snapshots, needed) = (&net.snapshots, live_bytes(&headers));
+    let (snapshots, needed) = (&net.snapshots, net.snapshots.stream_sizes(&headers).needed);
     let room = snapshots.shared.as_ref().and_then(|shared| shared.disk.snapshot_room());
     let refusal = snapshots.standing_refusal().or_else(|| {
         let text =
@@ -122,7 +136,8 @@ async fn answer(net: &Arc<PeerContext>, remote: &str, request: Request<Body>) ->
         log_failure(net, remote, &text);
         refuse(net, status, &text)
     };
-    let live = (request.uri().path() == HEAD_LAST_PATH).then(|| live_bytes(request.headers()));
+    let is_stream = request.uri().path() == HEAD_LAST_PATH;
+    let stream = is_stream.then(|| net.snapshots.stream_sizes(request.headers()));
     let mut incoming = Incoming::new(request.into_body(), net.options.read_timeout);
     let mut message = match incoming.message().await {
         Ok(message) => message,
@@ -158,7 +173,7 @@ async fn answer(net: &Arc<PeerContext>, remote: &str, request: Request<Body>) ->
     let in_flight = InFlight::new(net.metrics.snapshot_receive_inflights.with(&[&from]));
     let saved = async {
         let held = ReceiveGuard::new(net, index)?;
-        Ok((store(net, &mut incoming, MemberId(message.from), snapshot, live).await?, held))
+        Ok((store(net, &mut incoming, MemberId(message.from), snapshot, stream).await?, held))
     };
     let saved: Result<_, ReceiveError> = saved.await;
     drop(in_flight);
@@ -194,21 +209,22 @@ async fn answer(net: &Arc<PeerContext>, remote: &str, request: Request<Body>) ->
 }
 
 /// Makes the database of `snapshot` durable, and returns its length and the complete snapshot.
-/// `live` is the sender's live bytes if the head comes last. No file is left after an error.
+/// `stream` is set if the head comes last. No file is left after an error.
 async fn store(
     net: &PeerContext,
     incoming: &mut Incoming,
     from: MemberId,
     snapshot: raftpb::Snapshot,
-    live: Option<u64>,
+    stream: Option<StreamSizes>,
 ) -> Result<(u64, raftpb::Snapshot), ReceiveError> {
-    let (form, size) = match live {
-        Some(live) => (Form::HeadLast, live),
+    let (form, size) = match stream {
+        Some(sizes) => (Form::HeadLast, sizes.live),
         None => (Form::File, incoming.file_size().await?),
     };
+    let needed = stream.map_or(size, |sizes| sizes.needed);
     let Snapshots { installer, shared, .. } = &net.snapshots;
     let room = shared.as_ref().and_then(|shared| shared.disk.snapshot_room());
-    let (installer, claim) = (installer.clone(), net.snapshots.claim(size).await?);
+    let (installer, claim) = (installer.clone(), net.snapshots.claim(needed).await?);
     let mut progress = Progress::new(net.metrics, Direction::Receive, from, size);
     let stored = async {
         let receipt = on_disk(move || installer.receive(&snapshot, form)).await?;

@@ -9,6 +9,7 @@ use actix::prelude::*;
 use axum::body::Body;
 use bytes::{BufMut, Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
+use http::request::Builder;
 use http::{Request, StatusCode};
 use prost::Message as _;
 use quorate_config::Url;
@@ -20,7 +21,7 @@ use quorate_storage::export::{ExportError, ExportedSnapshot};
 use quorate_storage::outgoing::{Database, Form, STALL_TIMEOUT};
 use quorate_telemetry::logging::with_causes;
 
-use super::{Direction, FILE_PATH, HEAD_LAST_PATH, LIVE_BYTES, Progress};
+use super::{Direction, FILE_PATH, HEAD_LAST_PATH, LIVE_BYTES, Progress, STORED_BYTES};
 use crate::actors::applier::snapshot_export;
 use crate::actors::raft::SnapshotDone;
 use crate::peer::codec::MESSAGE_BYTES_MAX;
@@ -137,10 +138,19 @@ async fn watch(sent: &Sent) -> SendError {
     }
 }
 
+/// Adds the headers from which the receiver estimates the space that it needs.
+fn with_sizes(net: &PeerContext, request: Builder, live: u64) -> Builder {
+    let request = request.header(LIVE_BYTES, live);
+    match net.snapshots.shared.as_ref().and_then(|shared| shared.stored_bytes()) {
+        Some(stored) => request.header(STORED_BYTES, stored),
+        None => request,
+    }
+}
+
 /// Asks the receiver which form it takes. Fails if it has no room.
 async fn form_for(net: &PeerContext, url: &Url) -> Result<Form, PostError> {
     let live = net.snapshots.shared.as_ref().map_or(0, |shared| shared.sizes().live);
-    let question = Request::get(HEAD_LAST_PATH).header(LIVE_BYTES, live);
+    let question = with_sizes(net, Request::get(HEAD_LAST_PATH), live);
     match Connection::open(net, url).await?.get_with(net, url, question).await? {
         (StatusCode::OK, _) => Ok(Form::HeadLast),
         (status @ StatusCode::INSUFFICIENT_STORAGE, text) => {
@@ -173,7 +183,7 @@ async fn send(
     }
     // The receiver's process may have been replaced since the question. Then it lacks the path.
     let (request, checks_v2) = match db.form {
-        Form::HeadLast => (Request::post(HEAD_LAST_PATH).header(LIVE_BYTES, db.size), false),
+        Form::HeadLast => (with_sizes(&net, Request::post(HEAD_LAST_PATH), db.size), false),
         Form::File | Form::FileWithChecksum => (Request::post(FILE_PATH), has_v2_keys),
     };
     let (progress, sent) =

@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engine_api::Engine;
+use engine_api::{Compression, Engine};
 use quorate_core::quota::{Quota, Sizes};
 use quorate_core::types::Index;
 
@@ -42,6 +42,19 @@ impl Shared {
     pub fn sizes(&self) -> Sizes {
         let [live, physical] = self.sizes.each_ref().map(|size| size.load(Ordering::Relaxed));
         Sizes { live, physical }
+    }
+
+    /// What the live bytes take in the engine, if it holds compressed values.
+    pub fn stored_bytes(&self) -> Option<u64> {
+        // The last measurement may be from before the commit that has changed the saving.
+        let engine = self.published.load().engine.clone();
+        let saved = engine.compression()?.saved_bytes;
+        Some(engine.size_in_use().ok()?.saturating_sub(saved))
+    }
+
+    /// The disk space that a defragmentation needs besides its copy, to rewrite compressed values.
+    pub fn rewrite_bytes(&self) -> u64 {
+        self.published.load().engine.compression().map_or(0, Compression::extra_reclaim_bytes)
     }
 
     /// Returns the effective quota. It exceeds the configured one after a NOSPACE alarm was lifted:

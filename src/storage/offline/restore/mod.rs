@@ -28,7 +28,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use engine_api::{EngineError, Options, Table};
 
 pub use self::staging::{Checked, Rewritten, Staging, raise_revision};
-use engine_built_in::BuiltIn;
+use engine_built_in::{BuiltIn, Estimator};
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::types::MemberId;
@@ -114,12 +114,13 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
             place.opened.engine.size_in_use().map_err(|error| place.opened.failed(error))?
         }
     };
+    let mut stored = bytes;
     // Engines other than bbolt do not need space for the source's free pages. Counting the live
     // rows is slow, so it is only done if the first estimate does not fit.
     if !takes_file(plan.engine) && check_free_space(staging.dir(), bytes, "restore").is_err() {
-        bytes = live_bytes(&source, job)?;
+        (bytes, stored) = live_bytes(&source, plan.engine.compresses_new(&plan.options), job)?;
     }
-    check_free_space(staging.dir(), bytes, "restore")?;
+    check_free_space(staging.dir(), stored, "restore")?;
 
     job.progress.step("restoring", bytes);
     let rewritten = while_checked(source.path(), verify, job, |job| {
@@ -151,14 +152,19 @@ fn takes_file(engine: &BuiltIn) -> bool {
     engine.home_in(Path::new("")).is_some_and(|home| home.file.is_some())
 }
 
-/// Returns the total size of all readable rows. Corruption is ignored here, because copying the
-/// rows reports it later.
-fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
-    let view = source.view()?;
-    let mut bytes = 0;
+/// Returns the total size of all readable rows, and what they take in an engine that `compresses`
+/// or not. Corruption is ignored here, because copying the rows reports it later.
+fn live_bytes(
+    source: &Backend,
+    compresses: bool,
+    job: &Job<'_>,
+) -> Result<(u64, u64), OfflineError> {
+    let (view, mut estimator) = (source.view()?, Estimator::new(compresses));
+    let (mut bytes, mut stored) = (0, 0);
     for table in Table::ALL {
         let scanned = view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
             bytes += (key.len() + value.len()) as u64;
+            stored += estimator.row_bytes(table, key, value);
             if (job.interrupted)() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
         });
         job.check()?;
@@ -166,7 +172,7 @@ fn live_bytes(source: &Backend, job: &Job<'_>) -> Result<u64, OfflineError> {
             break;
         }
     }
-    Ok(bytes)
+    Ok((bytes, stored))
 }
 
 /// Runs `work`, which builds the new engine. If `verify` is set, a second thread concurrently

@@ -70,6 +70,7 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
     member.state
   ];
   const started = metrics?.gauges.startTime;
+  const stored = metrics?.gauges.storedBytes ?? used;
   return (
     <tr>
       <td>
@@ -116,6 +117,7 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
           <td class="space">
             {size(used)} {quota && <span class="muted">of {size(quota)}</span>}
             <Meter share={share} tone={tone} />
+            {stored < used && <div class="detail">compressed to {size(stored)}</div>}
           </td>
         </>
       ) : (
