@@ -7,6 +7,7 @@
 
 pub mod files;
 mod rows;
+mod values;
 mod verify;
 pub mod worker;
 mod workload;
@@ -29,6 +30,7 @@ use super::options::duration;
 use super::report::model::{Command, Outcome, Report, Run, SCHEMA, Set, Subject};
 use super::report::table;
 use engine_built_in::BuiltIn;
+pub use values::Values;
 use worker::{Worker, WorkerMessage};
 use workload::{Event, Job};
 
@@ -61,6 +63,9 @@ pub struct EnginesArgs {
         value_parser = value_parser!(u64).range(1..=1 << 20)
     )]
     pub value_size: Vec<u64>,
+    /// What the values are like
+    #[arg(long, value_enum, default_value_t = Values::Random)]
+    pub values: Values,
     /// Time limit for each workload, except loading, compacting and deleting, which run to
     /// completion [default: 3s; 200ms with --quick]
     #[arg(long, value_parser = duration)]
@@ -248,6 +253,7 @@ pub fn measure(
         dir: PathBuf::new(),
         keys,
         value_bytes,
+        values: args.values,
         seed: args.seed,
         duration: limit,
     };
@@ -259,7 +265,7 @@ pub fn measure(
     // Workers are given an absolute path.
     let base = home.path().canonicalize().map_err(failed)?;
     let (start, started) = (Instant::now(), SystemTime::now());
-    let mut notes = notes(limit);
+    let mut notes = notes(limit, args.values);
     let mut sets = Vec::new();
     for &size in &sizes {
         let (keys, value_bytes) = size;
@@ -288,6 +294,7 @@ pub fn measure(
         settings: [
             ("keys".to_owned(), text(&keys)),
             ("value-size".to_owned(), text(&args.value_size)),
+            ("values".to_owned(), args.values.name().to_owned()),
             ("duration".to_owned(), format!("{}s", limit.as_secs_f64())),
             ("seed".to_owned(), args.seed.to_string()),
         ]
@@ -302,12 +309,13 @@ pub fn measure(
     })
 }
 
-fn notes(limit: Duration) -> Vec<String> {
+fn notes(limit: Duration, values: Values) -> Vec<String> {
     vec![
-        "Rows are the server's: 17-byte revision keys in ascending order, encoded key-value records whose \
-         values are random bytes (they do not compress), and with each batch the applied index, the term \
-         and the configuration."
-            .to_owned(),
+        format!(
+            "Rows are the server's: 17-byte revision keys in ascending order, encoded key-value records whose \
+             values are {}, and with each batch the applied index, the term and the configuration.",
+            values.description()
+        ),
         "A rate counts the time inside the engine alone; making the rows is not in it. Latency is that of \
          one call."
             .to_owned(),
@@ -515,6 +523,7 @@ mod tests {
             dir: dir.path().into(),
             keys: 100,
             value_bytes: 8,
+            values: Values::Random,
             seed: 0,
             duration: Duration::from_millis(1),
         };
@@ -540,6 +549,7 @@ mod tests {
             dir: PathBuf::new(),
             keys,
             value_bytes,
+            values: Values::Random,
             seed: 0,
             duration: Duration::from_secs(1),
         };

@@ -11,6 +11,7 @@ use engine_api::{Batch, Table};
 use prost::Message as _;
 use quorate_proto::mvccpb::KeyValue;
 
+use super::values::Values;
 use crate::workload::random;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM};
 use quorate_core::mvcc::encoding::revision_key;
@@ -38,6 +39,7 @@ pub struct Rows {
     seed: u64,
     keys: u64,
     value_bytes: usize,
+    values: Values,
     /// The permutation maps j to (j · step + offset) mod keys.
     step: u64,
     offset: u64,
@@ -57,7 +59,13 @@ impl Rows {
                 break (step, inverse);
             }
         };
-        Rows { seed, keys, value_bytes, step, offset: random.u64(..keys), inverse }
+        let offset = random.u64(..keys);
+        Rows { seed, keys, value_bytes, values: Values::Random, step, offset, inverse }
+    }
+
+    #[must_use]
+    pub fn with_values(self, values: Values) -> Self {
+        Rows { values, ..self }
     }
 
     pub fn keys(&self) -> u64 {
@@ -105,9 +113,7 @@ impl Rows {
             None => (n, 1),
             Some(j) => (self.permuted(j), 2 + j / self.keys),
         };
-        let mut random = random(self.seed, n);
-        buffer.resize(self.value_bytes, 0);
-        random.fill(buffer);
+        self.values.fill(self.seed, n, self.value_bytes, buffer);
         let pair = KeyValue {
             key: format!("/registry/objects/{key:018x}").into(),
             create_revision: (key + FIRST) as i64,

@@ -8,6 +8,7 @@ use quorate_core::bbolt::WriteError;
 use serde::{Deserialize, Serialize};
 
 use super::super::rows::ROW_OVERHEAD;
+use super::super::values::Values;
 use super::super::verify::VerifyError;
 use crate::report::model::Measure;
 
@@ -28,6 +29,7 @@ pub struct Job {
     pub dir: PathBuf,
     pub keys: u64,
     pub value_bytes: u64,
+    pub values: Values,
     pub seed: u64,
     /// The time limit of each timed workload.
     pub duration: Duration,

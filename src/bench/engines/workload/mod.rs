@@ -76,7 +76,7 @@ pub fn run(job: &Job, tell: &mut dyn FnMut(Event)) -> Result<VerifyStats, Worklo
         built_in,
         options,
         engine: None,
-        rows: Rows::new(job.seed, job.keys, job.value_bytes as usize),
+        rows: Rows::new(job.seed, job.keys, job.value_bytes as usize).with_values(job.values),
         state: State::default(),
         buffer: BytesMut::with_capacity(1 << 20),
         random: random(job.seed, 1),
