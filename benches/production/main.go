@@ -71,6 +71,9 @@ func main() {
 		probe(os.Args[2], os.Args[3])
 		return
 	}
+	if len(os.Args) == 2 && os.Args[1] == loopCommand {
+		spin()
+	}
 	flag.Var(extra, "flag", "`NAME=--FLAG=VALUE` for each member of a server; may be repeated.\n"+
 		"{member} is the member's name, and {dir} a new directory that the members of a run share")
 	flag.Usage = usage

@@ -146,30 +146,41 @@ func (u undecoded) Unmarshal(response mem.BufferSlice, _ any) error {
 	return expect("bytes", min(response.Len(), u.bytesMin), u.bytesMin)
 }
 
+// listWhole reads the scenario's data in one response.
+func (r *run) listWhole(ctx context.Context, c *clientv3.Client) error {
+	all := &pb.RangeRequest{Key: []byte(data), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(data))}
+	return errOf(clientv3.RetryKVClient(c).Range(ctx, all, grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(1<<31-1),
+		grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto"), r.settings["keys"] * r.settings["bytes"]})))
+}
+
 func listUnpaged(r *run) {
 	r.fill(data, r.settings["keys"], r.settings["bytes"])
-	all := &pb.RangeRequest{Key: []byte(data), RangeEnd: []byte(clientv3.GetPrefixRangeEnd(data))}
-	r.neighbour(func(ctx context.Context, c *clientv3.Client, _ int) error {
-		return errOf(clientv3.RetryKVClient(c).Range(ctx, all, grpc.WaitForReady(true), grpc.MaxCallRecvMsgSize(1<<31-1),
-			grpc.ForceCodecV2(undecoded{encoding.GetCodecV2("proto"), r.settings["keys"] * r.settings["bytes"]})))
-	})
+	r.neighbour(func(ctx context.Context, c *clientv3.Client, _ int) error { return r.listWhole(ctx, c) })
+}
+
+// streamAll reads a prefix by RangeStream, expects so many keys, and returns the bytes of their values.
+func streamAll(ctx context.Context, c *clientv3.Client, prefix string, want int) (bytes int, err error) {
+	chunks, err := c.GetStream(ctx, prefix, clientv3.WithPrefix())
+	if err != nil {
+		return 0, err
+	}
+	keys := 0
+	for chunk := range chunks {
+		if chunk.Err() != nil {
+			return 0, chunk.Err()
+		}
+		keys += len(chunk.Kvs)
+		for _, kv := range chunk.Kvs {
+			bytes += len(kv.Value)
+		}
+	}
+	return bytes, expect("keys", keys, want)
 }
 
 func listStreamed(r *run) {
 	r.fill(data, r.settings["keys"], r.settings["bytes"])
 	r.neighbour(func(ctx context.Context, c *clientv3.Client, _ int) error {
-		chunks, err := c.GetStream(ctx, data, clientv3.WithPrefix())
-		if err != nil {
-			return err
-		}
-		keys := 0
-		for chunk := range chunks {
-			if chunk.Err() != nil {
-				return chunk.Err()
-			}
-			keys += len(chunk.Kvs)
-		}
-		return expect("keys", keys, r.settings["keys"])
+		return errOf(streamAll(ctx, c, data, r.settings["keys"]))
 	})
 }
 

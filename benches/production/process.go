@@ -34,6 +34,9 @@ func (r *run) spawn(name string, mayEnd bool, command ...string) *process {
 	log := must(os.OpenFile(p.log, os.O_CREATE|os.O_WRONLY|mode, 0o644))
 	defer log.Close()
 	p.cmd.Stderr, p.cmd.SysProcAttr = log, ownSession
+	if r.settings["loops"] > 0 {
+		p.cmd.SysProcAttr = sharedSession
+	}
 	// The caller's settings may name the files of a real member.
 	p.cmd.Env = slices.DeleteFunc(os.Environ(), func(variable string) bool {
 		return strings.HasPrefix(variable, "ETCD_") || strings.HasPrefix(variable, "QUORATE_")

@@ -46,6 +46,7 @@ var scenarios = []scenario{
 	{"neighbour-expiry", "leases=50000,ttl=20", expiry, "leases"},
 	{"neighbour-login", "n=20,deadline=25", logins, "n"},
 	{"limited-flood", "limit=200,rate=2000,bytes=1000,seconds=20,deadline=25", limitedFlood, ""},
+	{"busy-host", "keys=10000,bytes=20000,loops=4", busyHost, ""},
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},
