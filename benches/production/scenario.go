@@ -26,7 +26,7 @@ const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
-var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads"}
+var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads", "random"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
@@ -50,6 +50,7 @@ var scenarios = []scenario{
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},
+	{"api-start", "mb=1000,random=0", apiStart, ""},
 	{"transfer", "mb=500,nodes=5000,percent=100,value=0,backup=1", transfer, ""},
 	{"churn", "rate=5000,keys=200000,bytes=400,retention=15,compact=1,warmup=4,seconds=45,n=200,conns=2", churn, ""},
 	{"outage-kill", outageDefaults + ",seconds=5,relay=0", killLeader, ""},
@@ -101,7 +102,7 @@ func parseWorkload(text string) (workload, error) {
 		}
 		settings[key] = number
 	}
-	if settings["mb"] > 0 && settings["members"] > 1 {
+	if settings["mb"] > 0 && settings["members"] > 1 && name != "api-start" {
 		return workload{}, fmt.Errorf("%s needs members=1", name)
 	}
 	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once" || name == "soak") && settings["members"] < 3 {
