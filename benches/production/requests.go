@@ -47,7 +47,7 @@ func rest(r *run) {
 	r.fill(data, keys, bytes)
 	client, puts := r.pool("client"), &series{name: "put", timeout: 10 * time.Second}
 	time.Sleep(settleTime)
-	before := r.deviceMiB()
+	before, flushes, wakeUps := r.deviceMiB(), r.deviceFlushes(), r.countWakeUps()
 	cpu := r.measure(func() {
 		r.openLoop(r.window(), puts, float64(r.settings["rate"]), func(ctx context.Context, i int) error {
 			return errOf(client(i).Put(ctx, key(data, i%keys), value(bytes)))
@@ -55,6 +55,10 @@ func rest(r *run) {
 	})
 	memberSeconds := r.duration().Seconds() * float64(len(r.members))
 	r.report("millicores per member", cpu*1000/memberSeconds)
+	r.report("wake-ups per member and second", wakeUps()/memberSeconds)
+	if flushes > 0 {
+		r.report("flushes per member and second", (r.deviceFlushes()-flushes)/memberSeconds)
+	}
 	if before > 0 {
 		r.report("written to disk, KiB per member and second", (r.deviceMiB()-before)*1024/memberSeconds)
 	}

@@ -80,13 +80,41 @@ func (r *run) usage() (cpu, written float64) {
 
 // deviceMiB returns what any process has written to the block device below the members, or 0 without one.
 // A process's own write_bytes misses the journal, and counts a whole large folio for one dirty page.
-func (r *run) deviceMiB() float64 {
+func (r *run) deviceMiB() float64 { return r.deviceCounter(6) / 2048 }
+
+// deviceFlushes is 0 for a partition, and for a device without a write cache.
+func (r *run) deviceFlushes() float64 { return r.deviceCounter(15) }
+
+// deviceCounter returns a column of the device's statistics, or 0 if there is no such column.
+func (r *run) deviceCounter(column int) (value float64) {
 	var dir unix.Stat_t
 	check(unix.Stat(r.dir, &dir))
 	text, _ := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(dir.Dev), unix.Minor(dir.Dev)))
-	var other, sectors float64
-	fmt.Sscan(string(text), &other, &other, &other, &other, &other, &other, &sectors)
-	return sectors / 2048
+	if columns := strings.Fields(string(text)); column < len(columns) {
+		fmt.Sscan(columns[column], &value)
+	}
+	return value
+}
+
+// countWakeUps returns a function that tells how often the members' threads have slept and woken since.
+// The kernel counts by thread, so those that end meanwhile are missing.
+func (r *run) countWakeUps() (since func() float64) {
+	byThread := func() map[string]int64 {
+		switches := map[string]int64{}
+		for _, m := range r.members {
+			for _, path := range must(filepath.Glob(fmt.Sprintf("/proc/%d/task/*/status", m.cmd.Process.Pid))) {
+				switches[path] = procField(path, "\nvoluntary_ctxt_switches:")
+			}
+		}
+		return switches
+	}
+	before := byThread()
+	return func() (sum float64) {
+		for thread, switches := range byThread() {
+			sum += float64(max(0, switches-before[thread]))
+		}
+		return sum
+	}
 }
 
 // directoryMiB returns the space that the files below dir take. They may vanish meanwhile.
