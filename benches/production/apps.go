@@ -140,8 +140,8 @@ func newApp(id int) *app {
 	hash := hexadecimal(random, 5)
 	a.replicaSet = a.name + "-" + hash
 	a.containers = []container{newContainer(random, "app", a.name, 8080, 4+random.IntN(27))}
-	if id%3 > 0 { // The sidecar is the same everywhere.
-		a.containers = append(a.containers, newContainer(seeded("sidecar", 0), "proxy", "proxy", 15020, 12))
+	if id%4 > 0 { // Many applications share each configuration of the sidecar.
+		a.containers = append(a.containers, newContainer(seeded("sidecar", id%12), "proxy", "proxy", 15020, 16))
 	}
 	const prefix = "app.kubernetes.io/"
 	labels := []string{prefix + "instance", a.name + "-production", prefix + "name", a.name, prefix + "managed-by", "Helm",

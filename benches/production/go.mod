@@ -3,6 +3,7 @@ module production
 go 1.26.0
 
 require (
+	github.com/klauspost/compress v1.20.5
 	go.etcd.io/etcd/api/v3 v3.7.5
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5
 	go.etcd.io/etcd/client/v3 v3.7.5

@@ -23,7 +23,8 @@ type resource struct {
 	revisions    []atomic.Int64
 	caches       [apiServers]watchCache
 	turn         atomic.Int64
-	stride       int // from one updated object to the next
+	generate     func(i int) string // if set, it replaces the random bytes
+	stride       int                // from one updated object to the next
 }
 
 type kube struct {
@@ -58,6 +59,9 @@ func newResource(name string, objects, least, most int) *resource {
 func (r *run) newKube(pods int) *kube {
 	k := &kube{run: r, leases: newResource("leases", r.settings["nodes"], 400, 600),
 		pods: newResource("pods", pods, 4000, 20000), events: newResource("events", 0, 500, 900)}
+	if r.settings["objects"] > 0 {
+		k.useObjects()
+	}
 	r.phase("", func() {
 		k.connect()
 		k.newEventLease()
@@ -68,6 +72,18 @@ func (r *run) newKube(pods int) *kube {
 		}
 	})
 	return k
+}
+
+// useObjects gives the keys the values of the scenario cluster.
+func (k *kube) useObjects() {
+	k.leases.generate = func(i int) string { return lease(i, rand.IntN(1000)) }
+	k.events.generate = func(i int) string { return event(i, 0) }
+	k.pods.generate = func(i int) string { return pod(i, podRunning+rand.IntN(4)) }
+	sum := 0
+	for app := range appCount {
+		sum += len(k.pods.generate(app * podsPerApp))
+	}
+	k.pods.least, k.pods.most = sum/appCount, sum/appCount // fillPods needs the mean size
 }
 
 // prepare repeats a write of the initial data. A failure is counted, but does not end a long run.
@@ -94,8 +110,11 @@ func (s *resource) next() int { return int(s.turn.Add(1)) * s.stride % len(s.rev
 func (s *resource) client() *clientv3.Client { return s.clients[rand.IntN(apiServers)] }
 
 // object begins with the time, from which watchers tell their lag.
-func (s *resource) object() string {
+func (s *resource) object(i int) string {
 	now := binary.BigEndian.AppendUint64(nil, uint64(time.Now().UnixNano()))
+	if s.generate != nil {
+		return string(now) + s.generate(i)
+	}
 	return string(now) + value(s.least+rand.IntN(s.most-s.least))
 }
 
@@ -110,7 +129,7 @@ func (s *resource) update(ctx context.Context, i int) error {
 	}
 	for {
 		reply, err := s.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", revision)).
-			Then(clientv3.OpPut(name, s.object())).Else(clientv3.OpGet(name)).Commit()
+			Then(clientv3.OpPut(name, s.object(i))).Else(clientv3.OpGet(name)).Commit()
 		if err != nil {
 			return err
 		}
@@ -131,10 +150,10 @@ func (k *kube) write(ctx context.Context, _ int) error {
 	s := k.leases
 	switch rand.IntN(8) {
 	case 0:
-		name := key(k.events.prefix, int(k.events.turn.Add(1)))
-		lease := k.eventLease.Load()
+		i := int(k.events.turn.Add(1))
+		name, lease := key(k.events.prefix, i), k.eventLease.Load()
 		err := errOf(k.events.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", 0)).
-			Then(clientv3.OpPut(name, k.events.object(), clientv3.WithLease(lease.id))).Commit())
+			Then(clientv3.OpPut(name, k.events.object(i), clientv3.WithLease(lease.id))).Commit())
 		if err == nil && k.hasFaults {
 			lease.events.add(name)
 		}

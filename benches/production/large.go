@@ -258,7 +258,7 @@ func (k *kube) putPods(c *clientv3.Client, txns int, pod func(i int) int) {
 		var puts [podsPerTxn]clientv3.Op
 		for i := range pods {
 			pods[i] = pod(txn*podsPerTxn + i)
-			puts[i] = clientv3.OpPut(key(k.pods.prefix, pods[i]), k.pods.object())
+			puts[i] = clientv3.OpPut(key(k.pods.prefix, pods[i]), k.pods.object(pods[i]))
 		}
 		return k.prepare(func(ctx context.Context) error {
 			reply, err := c.Txn(ctx).Then(puts[:]...).Commit()

@@ -25,7 +25,7 @@ func TestArguments(t *testing.T) {
 	for _, args := range []string{"kube", "a=/missing", "a=true a=true", "a=true cube", "a=true put,pods=1", "a=true put,n=0", "a=true -rounds=1",
 		"a=true neighbours,pods=1", "a=true neighbours,keys=x", "a=true large,members=3",
 		"a=true,/missing", "a=true soak", "a=true outage-kill,members=1", "a=true outage-cut-leader,relay=0",
-		"a=true disk-hang,members=1", "a=true full-disk,small=4"} {
+		"a=true disk-hang,members=1", "a=true full-disk,small=4", "a=true cluster,compaction=0", "a=true busy-host,loops=0"} {
 		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
 		}

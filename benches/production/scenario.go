@@ -26,13 +26,17 @@ const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
-var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads", "random"}
+const clusterDefaults = "members=3,nodes=1200,pods=5000,compaction=300,deadline=30,random=0,mix=0"
+
+var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads", "random", "mix", "objects"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
 	{"get", "members=3,keys=100000,n=200,conns=10,seconds=8", plainGet, ""},
 	{"kube", "members=3,seconds=20,nodes=5000,pods=10000,percent=100,cached=0,observer=0", kubeFixed, ""},
 	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0,observer=0", kubeMax, ""},
+	{"cluster", clusterDefaults + ",seconds=30,rate=500", clusterFixed, ""},
+	{"cluster-max", clusterDefaults + ",seconds=20,n=200", clusterMax, ""},
 	{"rest", "members=3,seconds=60,keys=100,rate=10,bytes=500", rest, ""},
 	{"neighbour-none", "", noNeighbour, ""},
 	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
@@ -49,7 +53,7 @@ var scenarios = []scenario{
 	{"busy-host", "keys=10000,bytes=20000,loops=4", busyHost, ""},
 	{"history", "keys=100000,rounds=20,n=8", history, ""},
 	{"history-lists", "n=8", listCosts, ""},
-	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800", large, ""},
+	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800,objects=0", large, ""},
 	{"api-start", "mb=1000,random=0", apiStart, ""},
 	{"transfer", "mb=500,nodes=5000,percent=100,value=0,backup=1", transfer, ""},
 	{"churn", "rate=5000,keys=200000,bytes=400,retention=15,compact=1,warmup=4,seconds=45,n=200,conns=2", churn, ""},
@@ -65,7 +69,7 @@ var scenarios = []scenario{
 	{"disk-pauses", outageDefaults + ",seconds=15,disk=2000,stall=200,every=5", pauseAllDisks, ""},
 	{"full-disk", "members=3,seconds=60,disk=260,small=3,leads=0,bytes=1000000,deadline=10", fillDisks, ""},
 	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
-	{"soak", "members=3,seconds=7200,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10", soak, ""},
+	{"soak", "members=3,seconds=7200,nodes=5000,pods=10000,percent=25,every=300,scrub=120,retention=600,sample=10,objects=0", soak, ""},
 }
 
 // A workload is a scenario with its settings.

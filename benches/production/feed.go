@@ -1,0 +1,90 @@
+package main
+
+// The writes to a kind, and the events that each API server has had of them.
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync"
+	"time"
+
+	clientv3 "go.etcd.io/etcd/client/v3"
+)
+
+// A mark says when the write of a revision was sent, or when its event came.
+type mark struct {
+	revision int64
+	at       time.Duration // since programStart
+}
+
+var programStart = time.Now()
+
+// A feed matches writes and events by their revisions afterwards, so a value needs no time in it.
+type feed struct {
+	mu       sync.Mutex
+	writes   []mark
+	latest   int64 // of the writes
+	events   [apiServers][]mark
+	progress int // responses
+}
+
+func (f *feed) wrote(revision int64, sent time.Time) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.writes, f.latest = append(f.writes, mark{revision, sent.Sub(programStart)}), max(f.latest, revision)
+}
+
+// follow records the responses of API server i's watch, until that ends.
+func (f *feed) follow(ctx context.Context, r *run, i int, replies clientv3.WatchChan) {
+	for reply := range replies {
+		now := time.Since(programStart)
+		if reply.Err() != nil && ctx.Err() == nil {
+			r.countError("a watcher failed: %v", reply.Err())
+		}
+		f.mu.Lock()
+		if reply.IsProgressNotify() {
+			f.progress++
+		}
+		for _, event := range reply.Events {
+			if event.PrevKv == nil && !event.IsCreate() {
+				r.countError("an event without prev_kv")
+			}
+			f.events[i] = append(f.events[i], mark{event.Kv.ModRevision, now})
+		}
+		f.mu.Unlock()
+	}
+}
+
+func (f *feed) hasCaughtUp() bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return !slices.ContainsFunc(f.events[:], func(events []mark) bool {
+		return f.latest > 0 && (len(events) == 0 || events[len(events)-1].revision < f.latest)
+	})
+}
+
+// match adds the time from each write to each of its events to lag. It counts the events that are
+// missing, and those that came twice or too early. A write that failed may have events or not.
+func (f *feed) match(lag *series) (missing, disordered int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	byRevision := func(a, b mark) int { return cmp.Compare(a.revision, b.revision) }
+	slices.SortFunc(f.writes, byRevision)
+	for _, events := range f.events {
+		missing += len(f.writes)
+		var last int64
+		for _, event := range events {
+			if event.revision <= last {
+				disordered++
+				continue
+			}
+			last = event.revision
+			if at, found := slices.BinarySearchFunc(f.writes, event, byRevision); found {
+				lag.add(event.at-f.writes[at].at, nil)
+				missing--
+			}
+		}
+	}
+	return missing, disordered
+}
