@@ -11,6 +11,14 @@ pub fn prompt() {
     set_turn_ns(100_000);
 }
 
+/// Requests a time slice between that of [`prompt`] and the kernel's default. The calling thread
+/// then gives way to this process's prompt threads, but is scheduled before busy programs when it
+/// wakes. Its CPU share is unchanged. Use this for bulk work that a client waits for, and that
+/// comes in slices of under a millisecond.
+pub fn steady() {
+    set_turn_ns(500_000);
+}
+
 /// Restores the default time slice, so that threads with short slices can preempt the calling
 /// thread. Its CPU share is unchanged. Use this for a thread that runs for milliseconds at a time:
 /// with a short slice of its own, it would be preempted only at the next scheduler tick.
@@ -21,6 +29,9 @@ pub fn patient() {
 /// Lowers the calling thread's CPU priority and, where supported, its I/O priority. `nice` is added
 /// to its niceness: with 5, it gets a third as much of a contended CPU as a normal thread. A much
 /// higher value would starve the thread, which shares some locks with latency-sensitive threads.
+///
+/// The thread then gives way to every other program on the host too. So this is for background
+/// work, and not for reads or logins.
 pub fn lower_priority(nice: i32) {
     const IOPRIO_WHO_PROCESS: i32 = 1;
     const BEST_EFFORT_LOWEST: i32 = (2 << 13) | 7;
@@ -31,6 +42,12 @@ pub fn lower_priority(nice: i32) {
         libc::nice(nice);
         libc::syscall(libc::SYS_ioprio_set, IOPRIO_WHO_PROCESS, 0, BEST_EFFORT_LOWEST);
     }
+}
+
+/// Returns the calling thread's nice value.
+pub fn nice() -> i32 {
+    // SAFETY: the call takes only integers, and 0 means the calling thread.
+    unsafe { libc::getpriority(libc::PRIO_PROCESS, 0) }
 }
 
 /// Sets the calling thread's time slice. 0 selects the kernel's default. Kernels without this
@@ -73,6 +90,8 @@ mod tests {
                 (now.sched_policy, now.sched_nice),
                 (before.sched_policy, before.sched_nice)
             );
+            steady();
+            assert_eq!(nice(), before.sched_nice);
             patient();
             let now = attributes();
             assert_eq!(

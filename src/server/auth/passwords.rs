@@ -1,4 +1,5 @@
-//! Hashes and compares passwords on threads of low priority.
+//! Hashes and compares passwords on threads of their own, which give way to those that serve
+//! requests.
 //!
 //! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so
 //! that any number of them does not slow down other requests. The clients take turns in it.
@@ -165,7 +166,7 @@ impl Drop for Passwords {
 }
 
 fn work(inner: &Inner) {
-    quorate_priority::lower_priority(NICE);
+    quorate_priority::patient();
     let mut queue = inner.queue.lock();
     loop {
         if let Some(job) = queue.waiting.pop() {
@@ -198,10 +199,6 @@ fn is_right_by(
     }
 }
 
-/// The nice value of the hashing threads. A thread that serves puts gets five times their share of
-/// a core. A higher value would starve logins on a machine that is busy with other programs.
-const NICE: i32 = 7;
-
 #[cfg(test)]
 mod tests {
     use std::sync::mpsc;
@@ -232,6 +229,14 @@ mod tests {
         assert!(!proposed.contains(CLEAR));
         let long = passwords.hash("x".repeat(password::BYTES_MAX + 1)).await;
         assert_eq!(long.unwrap_err().message(), status::password_too_long().message());
+    }
+
+    /// A higher nice value would let every other program on the host delay logins.
+    #[tokio::test]
+    async fn a_hash_has_the_cpu_share_of_its_caller() {
+        let passwords = Passwords::with_threads(1, 4);
+        let nice = passwords.run(Flow::default(), quorate_priority::nice).await.unwrap();
+        assert_eq!(nice, quorate_priority::nice());
     }
 
     #[tokio::test]

@@ -70,7 +70,7 @@ impl Scheduler {
             small_writes: Pool::new("small_writes", "proposals", window),
             bulk_writes: Pool::new("bulk_writes", "proposals", window),
             small_readers: Readers::new("small_reads", small, quorate_priority::prompt),
-            bulk_readers: Readers::new("bulk_reads", bulk, || quorate_priority::lower_priority(5)),
+            bulk_readers: Readers::new("bulk_reads", bulk, quorate_priority::steady),
         })
     }
 
@@ -134,6 +134,16 @@ mod tests {
     use futures_util::FutureExt;
 
     use super::*;
+
+    /// A higher nice value would let every other program on the host delay lists.
+    #[tokio::test]
+    async fn reads_have_the_cpu_share_of_their_caller() {
+        let scheduler = Scheduler::new(MemoryPlan::default(), true);
+        for lane in [Lane::Small, Lane::Bulk] {
+            let nice = scheduler.read(lane, Flow::default(), quorate_priority::nice).await;
+            assert_eq!(nice, quorate_priority::nice(), "{lane:?}");
+        }
+    }
 
     #[test]
     fn oversize_replies_wait_for_each_other_and_hold_up_no_list() {

@@ -9,7 +9,7 @@
 //! miss within a short time, so a large list evicts nothing. Written values that nobody has read
 //! have a small share, so the cache grows with the data that is read, and not with the writes.
 //!
-//! No thread waits for a shard's lock, because its holder may have a low priority. A locked shard
+//! No thread waits for a shard's lock, because its holder may have been preempted. A locked shard
 //! counts as a miss.
 
 use std::collections::VecDeque;
