@@ -24,6 +24,10 @@ const BUFFERED_MAX: usize = 64 << 10;
 /// A write of at least this size bypasses the buffer if the buffer is empty. Such a write is
 /// usually coalesced already, so buffering would only add a copy.
 const DIRECT_MIN: usize = 4 << 10;
+/// The unused bytes at the start of a buffer. rustls copies each record to 5 bytes past the start
+/// of an allocation, and large allocations are aligned to pages. AMD's Zen 3 copies 30 times slower
+/// if the target's offset in its page is 1 to 31 bytes above the source's.
+const LEAD: usize = 64;
 
 thread_local! {
     /// A spare buffer for the next connection that writes. Bytes are normally buffered only during
@@ -34,8 +38,9 @@ thread_local! {
 /// The socket and the bytes that are buffered for it.
 struct WriteBuffer<IO> {
     io: IO,
+    /// Empty, or [`LEAD`] bytes followed by those to send.
     buffered: Vec<u8>,
-    /// How many of the buffered bytes the socket has accepted.
+    /// The offset in `buffered` of the first byte that the socket has not accepted.
     sent: usize,
     /// Whether a write to the socket is still unfinished.
     is_blocked: bool,
@@ -69,7 +74,7 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
 
     fn poll_write(&mut self, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         let is_first = self.buffered.is_empty();
-        if self.is_blocked || self.buffered.len() >= BUFFERED_MAX {
+        if self.is_blocked || self.buffered.len() >= LEAD + BUFFERED_MAX {
             ready!(self.poll_send(cx))?;
         }
         if is_first && bytes.len() >= DIRECT_MIN {
@@ -77,10 +82,12 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> WriteBuffer<IO> {
             self.is_blocked = true;
             return Pin::new(&mut self.io).poll_write(cx, bytes);
         }
-        if self.buffered.capacity() == 0 {
+        if self.buffered.is_empty() {
             self.buffered = SPARE.take();
+            self.buffered.resize(LEAD, 0);
+            self.sent = LEAD;
         }
-        let taken = bytes.len().min(BUFFERED_MAX - self.buffered.len());
+        let taken = bytes.len().min(LEAD + BUFFERED_MAX - self.buffered.len());
         self.buffered.extend_from_slice(&bytes[..taken]);
         Poll::Ready(Ok(taken))
     }
