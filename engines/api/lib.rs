@@ -408,6 +408,16 @@ pub trait View {
     /// `Io` or `Corrupt`.
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError>;
 
+    /// Returns the length of the value of `key`, if the engine knows it without reading the value.
+    /// `None` does not mean that the row is absent: the caller then uses [`View::get`]. No checksum
+    /// need cover the result, so the caller must compare it with the value that it reads later.
+    ///
+    /// # Errors
+    /// `Io` or `Corrupt`.
+    fn length_hint(&self, _table: Table, _key: &[u8]) -> Result<Option<usize>, EngineError> {
+        Ok(None)
+    }
+
     /// Calls `visit` for every row within the bounds in ascending byte order of keys, until `visit`
     /// returns `Break`. If the bounds are empty or inverted, no row is visited.
     ///
@@ -432,6 +442,10 @@ pub trait View {
 impl<V: View + ?Sized> View for Arc<V> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         (**self).get(table, key)
+    }
+
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        (**self).length_hint(table, key)
     }
 
     fn scan(

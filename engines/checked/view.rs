@@ -95,6 +95,14 @@ impl View for CheckedView<'_> {
         self.damage.note(self.checked_get(table, key))
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        if has_hidden_rows(table) {
+            // These tables also have the rows that are stored with a prefix.
+            return Ok(None);
+        }
+        self.damage.note(self.raw.rows.length_hint(table, key))
+    }
+
     fn scan(
         &self,
         table: Table,

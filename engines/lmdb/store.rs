@@ -473,6 +473,14 @@ impl View for Snapshot {
         Ok(value.map_err(|error| self.failed(error))?.map(Bytes::copy_from_slice))
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        if key.is_empty() {
+            return Ok(None);
+        }
+        let value = self.store.rows(table).get(&self.read, key);
+        Ok(value.map_err(|error| self.failed(error))?.map(<[u8]>::len))
+    }
+
     fn scan(
         &self,
         table: Table,

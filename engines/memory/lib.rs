@@ -143,6 +143,10 @@ impl Engine for Memory {
 struct MemoryView(Arc<State>);
 
 impl View for MemoryView {
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        Ok(self.get(table, key)?.map(|value| value.len()))
+    }
+
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.0.rows(table).get(key).cloned())
     }

@@ -454,6 +454,19 @@ impl View for Snapshot {
         Ok(Some(self.value(table, key, stored.value())?.into_owned().into()))
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        let Some(rows) = self.rows(table)? else {
+            return Ok(None);
+        };
+        let stored = rows.get(key).map_err(|error| self.failed(error))?;
+        Ok(stored.and_then(|stored| match Pointer::decode(stored.value()) {
+            // A read reports a pointer that is damaged.
+            Some(Pointer { length, .. }) if length > self.inner.values.file.length() => None,
+            Some(Pointer { length, .. }) => usize::try_from(length).ok(),
+            None => (!parts::may_go_on(key, stored.value())).then(|| stored.value().len()),
+        }))
+    }
+
     fn scan(
         &self,
         table: Table,

@@ -141,6 +141,22 @@ pub fn write_parts(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> 
     Ok(())
 }
 
+/// Reads exactly `length` bytes at offset `at`, into memory that is not zeroed first.
+pub fn read_at(file: &File, length: usize, at: u64) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::with_capacity(length);
+    while bytes.len() < length {
+        let at = at + bytes.len() as u64;
+        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), at) {
+            Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+            Ok(_) | Err(rustix::io::Errno::INTR) => {}
+            Err(error) => return Err(error.into()),
+        }
+    }
+    // The capacity may exceed the length that was asked for.
+    bytes.truncate(length);
+    Ok(bytes)
+}
+
 /// Whether a file or directory exists at `path`.
 pub fn exists(path: &Path) -> Result<bool, EngineError> {
     path.try_exists().map_err(|error| failed("examine", path, error))

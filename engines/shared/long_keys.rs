@@ -266,6 +266,10 @@ impl<V: View> View for LongKeyView<V> {
         Ok(found.map(|(_, value)| row.slice_ref(value)))
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        if key.len() < self.keys.max { self.file.length_hint(table, key) } else { Ok(None) }
+    }
+
     fn scan(
         &self,
         table: Table,

@@ -169,6 +169,10 @@ impl View for Scoped<Box<dyn View + '_>> {
         self.call(|view| view.get(table, key))
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        self.call(|view| view.length_hint(table, key))
+    }
+
     fn scan(
         &self,
         table: Table,

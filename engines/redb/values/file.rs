@@ -2,14 +2,13 @@
 
 use std::fs::{self, File};
 use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::EngineError;
 use engine_shared::file_id::FileId;
-use engine_shared::files::{exists, failed, parent, private_file, sync_dir, write_parts};
+use engine_shared::files::{exists, failed, parent, private_file, read_at, sync_dir, write_parts};
 use engine_shared::replace::own_like;
 use engine_shared::write_back::WriteBack;
 use parking_lot::Mutex;
@@ -176,9 +175,7 @@ impl ValueFile {
         if offset.saturating_add(length) > self.length() {
             return Err(damaged("ends behind the file"));
         }
-        let mut value = vec![0; length as usize];
-        self.file
-            .read_exact_at(&mut value, offset)
+        let value = read_at(&self.file, length as usize, offset)
             .map_err(|error| failed("read", &self.path, error))?;
         if !pointer.matches(&value) {
             return Err(damaged("does not match its checksum"));

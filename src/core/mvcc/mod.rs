@@ -241,6 +241,19 @@ impl Snapshot {
         Ok(value)
     }
 
+    /// The length of [`Snapshot::value`], if the engine has the row, and knows its length without
+    /// reading it. No checksum covers the result.
+    fn length_hint(
+        &self,
+        values: &ValueReader<'_>,
+        revision: Revision,
+    ) -> Result<Option<usize>, ReadError> {
+        if revision > self.stored || values.mode == ReadMode::MemoryOnly {
+            return Ok(None);
+        }
+        Ok(values.view()?.length_hint(Table::Key, &revision_key(revision, false))?)
+    }
+
     /// Checks that `at` is neither compacted nor in the future.
     pub fn check_readable(&self, at: i64) -> Result<(), ReadError> {
         check_readable(at, self.compact_revision, self.revision)

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use super::compare::CompareScan;
 use super::cursor::Meter;
 pub use super::cursor::ROW_OVERHEAD;
-use super::range::{Cutoff, RangeRead, RangeScan, RangeSummary};
+use super::range::{Cutoff, Output, RangeRead, RangeScan, RangeSummary, RowSizes};
 use super::{ReadError, Snapshot, ValueReader, check_readable};
 use crate::admission::Cost;
 use crate::header::header;
@@ -148,9 +148,33 @@ impl QueryScan {
         limit: Cost,
         rows: &mut Vec<KeyValueBytes>,
     ) -> Result<bool, ReadError> {
+        self.advance(query, store, values, limit, Output::Rows(rows))
+    }
+
+    /// Like [`QueryScan::step`], but only adds the rows' sizes to `sizes`. They may come from
+    /// [`engine_api::View::length_hint`], so the caller must compare them with the rows.
+    pub fn measure(
+        &mut self,
+        query: &Query,
+        store: &Snapshot,
+        values: &ValueReader<'_>,
+        limit: Cost,
+        sizes: &mut RowSizes,
+    ) -> Result<bool, ReadError> {
+        self.advance(query, store, values, limit, Output::Sizes(sizes))
+    }
+
+    fn advance(
+        &mut self,
+        query: &Query,
+        store: &Snapshot,
+        values: &ValueReader<'_>,
+        limit: Cost,
+        mut output: Output<'_>,
+    ) -> Result<bool, ReadError> {
         let mut meter = Meter::new(limit);
         let is_complete = self.compare(query, store, values, &mut meter)?
-            && self.read(query, store, values, &mut meter, rows)?;
+            && self.read(query, store, values, &mut meter, &mut output)?;
         self.cost += meter.spent;
         Ok(is_complete)
     }
@@ -181,7 +205,7 @@ impl QueryScan {
         store: &Snapshot,
         values: &ValueReader<'_>,
         meter: &mut Meter,
-        rows: &mut Vec<KeyValueBytes>,
+        output: &mut Output<'_>,
     ) -> Result<bool, ReadError> {
         let QuerySummary { revision, succeeded, ref mut ranges, .. } = self.summary;
         while let Some((request, cutoff)) = query.range(succeeded, ranges.len()) {
@@ -192,7 +216,7 @@ impl QueryScan {
                 check_readable(asked, self.compacted, revision)?;
             }
             let at = if asked > 0 { asked } else { revision };
-            if !self.range.step(&RangeRead { store, values, request, at, cutoff }, meter, rows)? {
+            if !self.range.step(&RangeRead { store, values, request, at, cutoff }, meter, output)? {
                 return Ok(false);
             }
             ranges.push(std::mem::take(&mut self.range).summary);

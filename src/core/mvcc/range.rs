@@ -7,7 +7,7 @@ use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 
-use super::cursor::{Cursor, Keys, Meter};
+use super::cursor::{Cursor, Keys, Meter, ROW_OVERHEAD};
 use super::encoding::{KeyValueRef, peek};
 use super::key_index::KeyRevision;
 use super::sort::{Rank, Row, TopRows};
@@ -53,7 +53,7 @@ impl Snapshot {
         self.check_readable(at)?;
         let read = RangeRead { store: self, values, request, at, cutoff: Cutoff::NONE };
         let (mut scan, mut kvs) = (RangeScan::default(), Vec::new());
-        scan.step(&read, &mut Meter::unlimited(), &mut kvs)?;
+        scan.step(&read, &mut Meter::unlimited(), &mut Output::Rows(&mut kvs))?;
         Ok(RangeResult { kvs, more: scan.summary.more, count: scan.summary.count as i64 })
     }
 }
@@ -83,13 +83,30 @@ pub struct RangeSummary {
     pub count: usize,
 }
 
-impl RangeSummary {
-    fn add(&mut self, row: KeyValueBytes, rows: &mut Vec<KeyValueBytes>) {
-        self.rows += 1;
-        self.bytes += 1 + prost::length_delimiter_len(row.0.len()) + row.0.len();
-        rows.push(row);
+/// The memory that rows take, in bytes.
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub struct RowSizes {
+    pub total: usize,
+    pub largest: usize,
+}
+
+impl RowSizes {
+    /// Adds a row of this encoded length.
+    pub fn add(&mut self, length: usize) {
+        self.total += ROW_OVERHEAD + length;
+        self.largest = self.largest.max(ROW_OVERHEAD + length);
     }
 }
+
+/// What a read produces.
+pub(super) enum Output<'a> {
+    Rows(&'a mut Vec<KeyValueBytes>),
+    /// Values are not read if the engine knows their lengths.
+    Sizes(&'a mut RowSizes),
+}
+
+/// Looking up a row's length takes about as long as reading this many bytes.
+const LOOKUP_BYTES: usize = 512;
 
 /// A range request, with the snapshot and the value reader for its next step.
 pub(super) struct RangeRead<'a, 'e> {
@@ -120,6 +137,42 @@ impl RangeRead<'_, '_> {
         };
         within(found.modified.main, request.min_mod_revision, request.max_mod_revision)
             && within(found.created, request.min_create_revision, request.max_create_revision)
+    }
+
+    fn add_row(
+        &self,
+        key: &[u8],
+        found: KeyRevision,
+        meter: &mut Meter,
+        summary: &mut RangeSummary,
+        output: &mut Output<'_>,
+    ) -> Result<(), ReadError> {
+        let length = match output {
+            Output::Rows(rows) => rows.push_mut(self.row(key, found, meter)?).0.len(),
+            Output::Sizes(sizes) => {
+                let length = self.row_length(key, found, meter)?;
+                sizes.add(length);
+                length
+            }
+        };
+        summary.rows += 1;
+        summary.bytes += 1 + prost::length_delimiter_len(length) + length;
+        Ok(())
+    }
+
+    fn row_length(
+        &self,
+        key: &[u8],
+        found: KeyRevision,
+        meter: &mut Meter,
+    ) -> Result<usize, ReadError> {
+        if !self.request.keys_only
+            && let Some(length) = self.store.length_hint(self.values, found.modified)?
+        {
+            meter.add_row(length.min(LOOKUP_BYTES));
+            return Ok(length);
+        }
+        Ok(self.row(key, found, meter)?.0.len())
     }
 
     fn row(
@@ -183,16 +236,16 @@ pub(super) struct RangeScan {
 }
 
 impl RangeScan {
-    /// Appends the next rows of the reply. Returns whether the reply is complete.
+    /// Adds the next rows of the reply to `output`. Returns whether the reply is complete.
     pub fn step(
         &mut self,
         read: &RangeRead<'_, '_>,
         meter: &mut Meter,
-        rows: &mut Vec<KeyValueBytes>,
+        output: &mut Output<'_>,
     ) -> Result<bool, ReadError> {
         let RangeRead { store, request, at, cutoff, .. } = *read;
         let keys = Keys { store, key: &request.key, range_end: &request.range_end, at };
-        if !request.count_only && !self.has_selected && !self.select(read, keys, meter, rows)? {
+        if !request.count_only && !self.has_selected && !self.select(read, keys, meter, output)? {
             return Ok(false);
         }
         self.has_selected = true;
@@ -204,7 +257,7 @@ impl RangeScan {
         while !meter.is_spent()
             && let Some(best) = self.sort.pop_best()
         {
-            self.summary.add(read.row(&best.key, best.found, meter)?, rows);
+            read.add_row(&best.key, best.found, meter, &mut self.summary, output)?;
         }
         Ok(self.sort.is_empty())
     }
@@ -214,7 +267,7 @@ impl RangeScan {
         read: &RangeRead<'_, '_>,
         keys: Keys<'_>,
         meter: &mut Meter,
-        rows: &mut Vec<KeyValueBytes>,
+        output: &mut Output<'_>,
     ) -> Result<bool, ReadError> {
         let RangeScan { cursor, matched, sort, summary, .. } = self;
         let (order, target) = (read.request.sort_order(), read.request.sort_target());
@@ -232,7 +285,7 @@ impl RangeScan {
             summary.more = *matched > limit || summary.bytes >= read.cutoff.bytes;
             if in_key_order {
                 if !summary.more {
-                    summary.add(read.row(key, found, meter)?, rows);
+                    read.add_row(key, found, meter, summary, output)?;
                 }
                 return Ok(!summary.more);
             }

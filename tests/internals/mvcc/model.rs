@@ -17,7 +17,7 @@ use quorate_core::header::header;
 use quorate_core::mvcc::encoding::parse_revision_key;
 use quorate_core::mvcc::history::event;
 use quorate_core::mvcc::query::{Query, QueryScan};
-use quorate_core::mvcc::range::Cutoff;
+use quorate_core::mvcc::range::{Cutoff, RowSizes};
 use quorate_core::mvcc::{ReadError, Snapshot, ValueReader};
 use quorate_core::types::{LeaseId, Revision};
 use quorate_core::validate;
@@ -382,6 +382,14 @@ impl Run {
                 (Err(error), _) => panic!("{query:?}: {error}"),
             };
             assert_eq!(got, *expected, "{query:?}");
+            if got.is_ok() {
+                let (summary, mut sizes) = (scan.summary.clone(), RowSizes::default());
+                rows.iter().for_each(|row| sizes.add(row.0.len()));
+                scan.rewind();
+                let mut measured = RowSizes::default();
+                while !scan.measure(query, now, &values, limit, &mut measured).unwrap() {}
+                assert_eq!((&scan.summary, measured), (&summary, sizes), "{query:?}");
+            }
             false
         });
     }

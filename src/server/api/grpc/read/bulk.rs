@@ -1,7 +1,7 @@
 //! Delivers the rows of a large read as fast as the client accepts them, after a first pass (the
 //! size pass) has measured them.
 //!
-//! The rows come from the buffer of the size pass, or are read again at a revision that is pinned
+//! The rows come from the buffer of the size pass, or are read at a revision that is pinned
 //! against compaction. If a physical compaction waits for that pin, the read buffers its remaining
 //! rows and releases the pin. The invariant on reservations in `size_pass.rs` holds here too.
 
@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 
 use futures_util::FutureExt;
 use futures_util::future::{self, BoxFuture};
-use quorate_core::admission::{Flow, Lane};
+use quorate_core::admission::{Cost, Flow, Lane};
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
 use tonic::Status;
@@ -26,16 +26,23 @@ const PIECES_IN_FLIGHT: usize = 3;
 pub struct Sizes {
     /// The total size of the rows that have not been delivered yet.
     pub rows: usize,
-    pub largest_slice: usize,
+    pub largest_row: usize,
     /// The peak memory of the sort, if the query has one.
     pub sort: usize,
+}
+
+impl Sizes {
+    /// The most memory that the next slice can take. A slice exceeds its limit by at most one row.
+    fn next_slice(&self) -> usize {
+        self.rows.min(Cost::SLICE.bytes as usize + self.largest_row)
+    }
 }
 
 /// Where the remaining rows come from. `Store` can turn into `Buffer`, but never the reverse.
 pub enum RowSource {
     /// All remaining slices are in memory, so the read needs no pin.
     Buffer(VecDeque<Rows>),
-    /// The rows are read a second time.
+    /// The query runs a second time.
     Store { pin: RevisionPin, sort: SortMemory },
 }
 
@@ -114,7 +121,7 @@ impl BulkRead {
         encode: impl FnOnce(Rows, Reservation) -> Result<T, Status> + Send + 'static,
     ) -> Result<(Box<Self>, T), Status> {
         self.set_idle(false);
-        let piece = self.reserve_piece(expansion * self.sizes.largest_slice).await;
+        let piece = self.reserve_piece(expansion * self.sizes.next_slice()).await;
         let work = move |read: &mut Self| {
             let encoded = encode(read.next_rows()?, piece);
             if let RowSource::Buffer(_) = read.source {

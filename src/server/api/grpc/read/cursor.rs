@@ -9,7 +9,8 @@ use std::time::{Duration, Instant};
 use engine_api::Engine;
 use quorate_core::admission::{Cost, Flow};
 use quorate_core::mvcc::query::{Query, QueryScan, ROW_OVERHEAD};
-use quorate_core::mvcc::{ReadError, ReadMode};
+use quorate_core::mvcc::range::RowSizes;
+use quorate_core::mvcc::{ReadError, ReadMode, Snapshot, ValueReader};
 use quorate_proto::KeyValueBytes;
 use tonic::Status;
 
@@ -20,6 +21,8 @@ use crate::state::shared::RevisionPin;
 use crate::status;
 
 pub type Rows = Vec<KeyValueBytes>;
+/// Whether the query is complete.
+type Stepped = Result<bool, ReadError>;
 
 pub fn memory_of(rows: &[KeyValueBytes]) -> usize {
     rows.iter().map(|row| ROW_OVERHEAD + row.0.len()).sum()
@@ -54,15 +57,37 @@ impl Cursor {
 
     /// Returns the next rows, and whether the query is complete.
     pub fn read_slice(&mut self, pin: &RevisionPin) -> Result<(Rows, bool), Status> {
+        let mut rows = Vec::new();
+        let is_complete = self.step(pin, |scan, query, store, values| {
+            scan.step(query, store, values, Cost::SLICE, &mut rows)
+        })?;
+        Ok((rows, is_complete))
+    }
+
+    /// Adds the sizes of the next rows to `sizes`, and returns whether the query is complete.
+    pub fn measure_slice(
+        &mut self,
+        pin: &RevisionPin,
+        sizes: &mut RowSizes,
+    ) -> Result<bool, Status> {
+        self.step(pin, |scan, query, store, values| {
+            scan.measure(query, store, values, Cost::SLICE, sizes)
+        })
+    }
+
+    fn step(
+        &mut self,
+        pin: &RevisionPin,
+        mut step: impl FnMut(&mut QueryScan, &Query, &Snapshot, &ValueReader<'_>) -> Stepped,
+    ) -> Result<bool, Status> {
         let Cursor { member, query, scan, engine, took, .. } = self;
         let started = Instant::now();
-        let mut rows = Vec::new();
         let stepped = member.read(|now, values| {
             if !std::ptr::addr_eq(engine.as_ptr(), Arc::as_ptr(&now.engine)) {
                 return Ok(None);
             }
             let values = values.in_mode(ReadMode::KeepCache);
-            match scan.step(query, &now.store, &values, Cost::SLICE, &mut rows) {
+            match step(scan, query, &now.store, &values) {
                 // A compaction has overridden the pin, so the rows may be incomplete, and a
                 // missing value does not mean corruption.
                 _ if !pin.holds() => Ok(None),
@@ -73,7 +98,7 @@ impl Cursor {
             }
         });
         *took += started.elapsed();
-        Ok((rows, stepped.map_err(status::of)?.ok_or_else(status::revision_lost)?))
+        stepped.map_err(status::of)?.ok_or_else(status::revision_lost)
     }
 
     /// Waits until `bytes` of response memory can be reserved at once.

@@ -1,9 +1,10 @@
 //! The first pass of a large read, which measures the response.
 //!
 //! A gRPC message begins with its length, so nothing can be sent until all rows are measured. The
-//! pass buffers the rows if they are few and memory is free. Otherwise `bulk.rs` reads them again.
-//! Storing value sizes in the key index would make this pass unnecessary, but would cost memory for
-//! every revision.
+//! pass buffers the rows if they are few and memory is free. Otherwise it only asks the engine for
+//! their lengths, and `bulk.rs` reads them. An engine that cannot tell a length reads the row
+//! twice. Storing value sizes in the key index would avoid that, but would cost memory for every
+//! revision.
 //!
 //! **Invariant**: while a read holds a memory reservation, it never waits for another one without a
 //! deadline. Otherwise reads could deadlock on each other's memory.
@@ -13,11 +14,12 @@ use std::collections::VecDeque;
 use quorate_core::admission::Lane;
 use quorate_core::admission::top::Usage;
 use quorate_core::mvcc::query::Query;
+use quorate_core::mvcc::range::RowSizes;
 use tonic::Status;
 
 use super::Reader;
 use super::bulk::{BulkRead, RowSource, Sizes, SortMemory};
-use super::cursor::{Cursor, Rows, memory_of};
+use super::cursor::{Cursor, Rows};
 use crate::admission::{first_key, labels_of};
 use crate::api::grpc::unary::RESPONSE_MAX;
 use crate::member::UsageGuard;
@@ -46,7 +48,7 @@ struct SizePass {
 enum Mode {
     /// Holds all slices that have been read so far.
     Buffering(VecDeque<Rows>),
-    /// The rows did not fit, so they are measured and dropped.
+    /// The rows did not fit, so they are only measured.
     Counting,
 }
 
@@ -111,14 +113,18 @@ impl SizePass {
     /// Reads and measures one slice.
     fn step(mut self: Box<Self>, buffer_max: usize) -> Result<Progress, Status> {
         let SizePass { cursor, pin, mode, memory, sizes } = &mut *self;
-        let (rows, is_complete) = cursor.read_slice(pin)?;
+        let mut slice = RowSizes::default();
+        let (rows, is_complete) = match mode {
+            Mode::Buffering(_) => cursor.read_slice(pin)?,
+            Mode::Counting => (Rows::new(), cursor.measure_slice(pin, &mut slice)?),
+        };
+        rows.iter().for_each(|row| slice.add(row.0.len()));
         if cursor.scan.row_bytes() > RESPONSE_MAX {
             return Err(status::response_too_large(cursor.scan.row_bytes(), RESPONSE_MAX));
         }
-        let slice_bytes = memory_of(&rows);
         let sort_bytes = cursor.scan.sort_bytes();
-        sizes.rows += slice_bytes;
-        sizes.largest_slice = sizes.largest_slice.max(slice_bytes);
+        sizes.rows += slice.total;
+        sizes.largest_row = sizes.largest_row.max(slice.largest);
         sizes.sort = sizes.sort.max(sort_bytes);
         if let Mode::Buffering(slices) = mode {
             if sizes.rows > buffer_max || !try_cover(memory, sizes.rows + sort_bytes) {

@@ -1,7 +1,10 @@
 use std::io::Read as _;
+use std::ops::{Bound, ControlFlow};
+use std::sync::atomic::AtomicU64;
+use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use engine_api::{Batch, Durability};
+use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
 use engine_memory::Memory;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use prost::Message;
@@ -142,6 +145,94 @@ fn pieces_add_up_to_the_whole_reply_in_every_encoding() {
         let success = ranges.map(|r| pb::RequestOp { request: Some(Op::RequestRange(r)) }).into();
         let txn = Query::Txn(pb::TxnRequest { success, ..Default::default() });
         assert_encodings_agree::<pb::TxnResponse>(&access, txn).await;
+    });
+}
+
+/// Counts the values that are read, and gives length hints that are wrong by `error`.
+struct Counted {
+    rows: Arc<dyn Engine>,
+    error: Option<isize>,
+    reads: AtomicU64,
+}
+
+impl Engine for Counted {
+    fn about(&self) -> &'static About {
+        self.rows.about()
+    }
+
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
+        Ok(Box::new(CountedView(self.rows.view()?, self)))
+    }
+
+    fn commit(&self, _: &Batch, _: Durability) -> Result<(), EngineError> {
+        unreachable!("the test only reads")
+    }
+
+    fn size(&self) -> Result<u64, EngineError> {
+        self.rows.size()
+    }
+
+    fn size_in_use(&self) -> Result<u64, EngineError> {
+        self.rows.size_in_use()
+    }
+
+    fn reclaim(&self) -> Result<Reclaimed, EngineError> {
+        unreachable!("the test only reads")
+    }
+}
+
+struct CountedView<'e>(Box<dyn View + 'e>, &'e Counted);
+
+impl View for CountedView<'_> {
+    fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
+        self.1.reads.fetch_add(1, Relaxed);
+        self.0.get(table, key)
+    }
+
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        let hint = self.0.length_hint(table, key)?.zip(self.1.error);
+        Ok(hint.map(|(length, error)| length.saturating_add_signed(error)))
+    }
+
+    fn scan(
+        &self,
+        _: Table,
+        _: Bound<&[u8]>,
+        _: Bound<&[u8]>,
+        _: &mut dyn FnMut(&[u8], &[u8]) -> ControlFlow<()>,
+    ) -> Result<(), EngineError> {
+        unreachable!("a range reads by key")
+    }
+
+    fn last(&self, _: Table) -> Result<Option<(Bytes, Bytes)>, EngineError> {
+        unreachable!("a range reads by key")
+    }
+}
+
+#[test]
+fn a_long_list_is_read_once_if_the_engine_knows_lengths_and_fails_if_they_are_wrong() {
+    actix::System::new().block_on(async {
+        let access = member();
+        let (now, mut replies) = (access.member.now(), Vec::new());
+        for error in [None, Some(0), Some(-1), Some(1)] {
+            let engine = Arc::new(Counted { rows: now.engine.clone(), error, reads: 0.into() });
+            let state = PublishedState { engine: engine.clone(), ..(*now).clone() };
+            access.member.shared().published.store(Arc::new(state));
+            let all = query(|_| ());
+            let reply = encoded::<pb::RangeResponse>(&access, &all, 0, Encoding::Grpc).await;
+            let Encoded::Pieces(pieces) = reply else { panic!("it is long") };
+            let reply = pieces.map_ok(Vec::from).try_concat().await;
+            let reads = engine.reads.load(Relaxed);
+            match error {
+                None => assert_eq!(reads, 2 * KEYS),
+                // The first slice is read before the pass knows that the rows do not fit.
+                Some(0) => assert!(reads < KEYS + KEYS / 3, "{reads}"),
+                Some(_) => assert_eq!(reply.as_ref().unwrap_err().code(), tonic::Code::Internal),
+            }
+            replies.extend(reply);
+            drop(whole_pool(&access));
+        }
+        assert!(replies[0] == replies[1]);
     });
 }
 
