@@ -51,7 +51,11 @@ func (r *run) client(who string, i int) *clientv3.Client {
 		}
 		return err
 	}
-	c := r.admin(i, grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(attempt))
+	options := []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(attempt)}
+	if window := int32(r.settings["window"]) << 10; window > 0 {
+		options = append(options, grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))
+	}
+	c := r.admin(i, options...)
 	r.get(c, "connect")
 	return c
 }

@@ -22,13 +22,13 @@ func (s scenario) has(setting string) bool {
 func isComma(c rune) bool { return c == ',' }
 
 // README.md explains the settings.
-const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,split=0,budget=0"
+const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,window=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
 
 const clusterDefaults = "members=3,nodes=1200,pods=5000,compaction=300,deadline=30,random=0,mix=0"
 
-var mayBeZero = []string{"backup", "value", "mbit", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads", "random", "mix", "objects"}
+var mayBeZero = []string{"backup", "value", "mbit", "window", "split", "budget", "cached", "observer", "scrub", "compact", "relay", "kills", "restarts", "pause", "leads", "random", "mix", "objects"}
 
 var scenarios = []scenario{
 	{"put", "members=3,keys=100000,n=200,conns=10,seconds=8", plainPut, ""},
@@ -103,6 +103,9 @@ func parseWorkload(text string) (workload, error) {
 		}
 		if key == "bytes" && number >= len(randomBytes) {
 			return workload{}, fmt.Errorf("%s: %q needs a number below %d", name, pair, len(randomBytes))
+		}
+		if key == "window" && number != 0 && (number < 64 || number > 1<<20) {
+			return workload{}, fmt.Errorf("%s: %q needs 0, or a number of KiB from 64 to %d", name, pair, 1<<20)
 		}
 		settings[key] = number
 	}
