@@ -191,3 +191,5 @@ class Phases:
                 break
         if not all(has_grown(store.COMPACTED_REVISIONS, *pair) for pair in pairs):
             raise Failure("a member's compaction has removed no revision")
+        # A server may commit the last deletes after its metrics have changed.
+        await asyncio.sleep(2)

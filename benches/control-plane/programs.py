@@ -3,6 +3,7 @@
 import importlib.util
 import os
 import shutil
+import signal
 import subprocess
 import sys
 from pathlib import Path
@@ -28,6 +29,8 @@ def output(*command: str | Path, folder: Path | None = None) -> str:
         done = subprocess.run(command, cwd=folder, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=60)
     except (OSError, subprocess.TimeoutExpired) as error:
         raise Failure(f"cannot run `{words}`: {error}") from error
+    if done.returncode == -signal.SIGINT:
+        raise KeyboardInterrupt
     if done.returncode != 0:
         raise Failure(f"`{words}` has failed with exit code {done.returncode}: {done.stderr.strip()}")
     return done.stdout
@@ -56,6 +59,7 @@ def check(settings: Settings) -> None:
 def install(settings: Settings) -> None:
     """Puts Kubernetes' programs into PATH unless they are there, and builds the default servers."""
     if not all(map(shutil.which, KUBERNETES)):
+        print("Kubernetes' programs are not in PATH. Using target/kubernetes, which takes 220 MB.", file=sys.stderr)
         build("scripts/install-kube-apiserver")
         os.environ["PATH"] = f"{REPOSITORY}/target/kubernetes/bin:{os.environ['PATH']}"
     if settings.builds_servers:

@@ -66,7 +66,7 @@ func (r *run) runTool(name string, command ...string) {
 }
 
 func (p *process) failure(name string) error {
-	return fmt.Errorf("%s ended (%v), and logged last: %s", name, p.cmd.ProcessState, lastLine(p.log))
+	return fmt.Errorf("%s ended (%v), and logged last: %s (-logs DIRECTORY keeps the whole log)", name, p.cmd.ProcessState, lastLine(p.log))
 }
 
 func (p *process) stop(signal syscall.Signal) {

@@ -309,6 +309,24 @@ mod tests {
         assert_eq!(Scope::current(), Scope::Outside);
     }
 
+    /// A wrapper that does not forward the call would make large lists read each row twice.
+    #[test]
+    fn the_lengths_of_values_pass_all_wrappers() {
+        use engine_api::{Batch, Durability, Table};
+
+        for engine in ["redb", "lmdb"].map(|name| find(name).unwrap()) {
+            let dir = tempfile::tempdir().unwrap();
+            let opened = engine.open(dir.path(), &Options::defaults(engine.about)).unwrap();
+            let mut batch = Batch::default();
+            batch.put(Table::Key, "short", vec![1; 10]);
+            batch.put(Table::Key, "long", vec![2; 10_000]);
+            opened.commit(&batch, Durability::Buffered).unwrap();
+            let view = opened.view().unwrap();
+            let hint = |key: &str| view.length_hint(Table::Key, key.as_bytes()).unwrap();
+            assert_eq!(["short", "long", "absent"].map(hint), [Some(10), Some(10_000), None]);
+        }
+    }
+
     #[test]
     fn each_opens_in_its_own_directory() {
         for engine in ALL {

@@ -460,8 +460,6 @@ impl View for Snapshot {
         };
         let stored = rows.get(key).map_err(|error| self.failed(error))?;
         Ok(stored.and_then(|stored| match Pointer::decode(stored.value()) {
-            // A read reports a pointer that is damaged.
-            Some(Pointer { length, .. }) if length > self.inner.values.file.length() => None,
             Some(Pointer { length, .. }) => usize::try_from(length).ok(),
             None => (!parts::may_go_on(key, stored.value())).then(|| stored.value().len()),
         }))

@@ -62,6 +62,14 @@ fn keys_in(view: &dyn View, from: Bound<&[u8]>, to: Bound<&[u8]>) -> Vec<Vec<u8>
     rows_in(view, Table::Key, from, to).into_iter().map(|(key, _)| key.to_vec()).collect()
 }
 
+/// An engine need not know a value's length, but must not tell a wrong one.
+#[track_caller]
+fn check_length_hint(view: &dyn View, table: Table, key: &[u8], value: Option<&Bytes>) {
+    if let Some(length) = view.length_hint(table, key).unwrap() {
+        assert_eq!(Some(length), value.map(Bytes::len), "{table} {key:02x?}");
+    }
+}
+
 fn get(engine: &impl Engine, table: Table, key: &[u8]) -> Option<Bytes> {
     engine.view().unwrap().get(table, key).unwrap()
 }

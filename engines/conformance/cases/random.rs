@@ -100,9 +100,7 @@ fn random_operations<E: Engine>(open: impl Fn(&Path) -> E, seed: u64, reopen: bo
                 let (table, key) = random_key(&mut rng);
                 let found = view.get(table, &key).unwrap();
                 let expected = twin.get(table, &key);
-                if let Some(length) = view.length_hint(table, &key).unwrap() {
-                    assert_eq!(Some(length), expected.as_ref().map(Bytes::len), "{table} {key:?}");
-                }
+                check_length_hint(&*view, table, &key, expected.as_ref());
                 assert_eq!(found, expected, "seed {seed}, step {step}: get {table} {key:02x?}");
                 let bound = |rng: &mut Rng, key| match rng.below(3) {
                     0 => Unbounded,

@@ -175,6 +175,7 @@ pub fn long_keys_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
         assert!(view.last(Table::AuthUsers).unwrap() == last, "the last key in round {round}");
         let (from, to) = (key(&mut rng), key(&mut rng));
         assert!(view.get(Table::AuthUsers, &from).unwrap().as_ref() == expected.get(&from));
+        check_length_hint(&*view, Table::AuthUsers, &from, expected.get(&from));
         let found = rows_in(&*view, Table::AuthUsers, Included(&from[..]), Excluded(&to[..]));
         let between = |key: &Bytes| from <= key && key < &to;
         let rows: Rows = expected
@@ -200,6 +201,7 @@ pub fn empty_values_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
     buffered(&engine, |batch| batch.put(Table::Key, revision_key(2, 0), ""));
     let view = engine.view().unwrap();
     assert_eq!(view.get(Table::Alarm, b"alarm").unwrap(), Some(Bytes::new()));
+    check_length_hint(&*view, Table::Alarm, b"alarm", Some(&Bytes::new()));
     assert_eq!(view.last(Table::Key).unwrap(), Some((revision_key(2, 0), Bytes::new())));
     let expected: Rows = [1, 2].map(|n| (revision_key(n, 0), Bytes::new())).into();
     assert_eq!(all_rows(&*view, Table::Key), expected);
@@ -246,6 +248,7 @@ pub fn large_values_are_kept<E: Engine>(open: impl Fn(&Path) -> E) {
     for (n, value) in (0..).zip(&values) {
         let found = view.get(Table::Key, &revision_key(n, 0)).unwrap().unwrap();
         assert!(found == *value, "value {n} of {} bytes differs", value.len());
+        check_length_hint(&*view, Table::Key, &revision_key(n, 0), Some(value));
     }
     let lens: Vec<usize> = all_rows(&*view, Table::Key).iter().map(|(_, v)| v.len()).collect();
     assert_eq!(lens, values.iter().map(Bytes::len).collect::<Vec<_>>());

@@ -241,17 +241,22 @@ impl Snapshot {
         Ok(value)
     }
 
-    /// The length of [`Snapshot::value`], if the engine has the row, and knows its length without
-    /// reading it. No checksum covers the result.
+    /// The length of [`Snapshot::value`], if the value would be read from the engine, and the
+    /// engine knows its length. No checksum covers the result.
     fn length_hint(
         &self,
         values: &ValueReader<'_>,
         revision: Revision,
     ) -> Result<Option<usize>, ReadError> {
-        if revision > self.stored || values.mode == ReadMode::MemoryOnly {
+        /// A longer row is read instead. So a damaged length is reported as damage, and does not
+        /// get the response refused for its size.
+        const HINT_MAX: usize = 2 << 20;
+        let is_cached = || values.read_cache.is_some_and(|cache| cache.get(revision).is_some());
+        if revision > self.stored || values.mode == ReadMode::MemoryOnly || is_cached() {
             return Ok(None);
         }
-        Ok(values.view()?.length_hint(Table::Key, &revision_key(revision, false))?)
+        let hint = values.view()?.length_hint(Table::Key, &revision_key(revision, false))?;
+        Ok(hint.filter(|length| *length <= HINT_MAX))
     }
 
     /// Checks that `at` is neither compacted nor in the future.

@@ -1,6 +1,6 @@
 //! Authentication: finds the user behind a password, a token or a client certificate.
 //!
-//! A login compares a bcrypt hash on a low-priority thread. It then goes through the raft log, so
+//! A login compares a bcrypt hash on a thread for passwords. It then goes through the raft log, so
 //! every member learns the token.
 
 pub mod identity;

@@ -214,7 +214,7 @@ fn a_long_list_is_read_once_if_the_engine_knows_lengths_and_fails_if_they_are_wr
     actix::System::new().block_on(async {
         let access = member();
         let (now, mut replies) = (access.member.now(), Vec::new());
-        for error in [None, Some(0), Some(-1), Some(1)] {
+        for error in [None, Some(0), Some(-1), Some(1), Some(1 << 30)] {
             let engine = Arc::new(Counted { rows: now.engine.clone(), error, reads: 0.into() });
             let state = PublishedState { engine: engine.clone(), ..(*now).clone() };
             access.member.shared().published.store(Arc::new(state));
@@ -224,7 +224,7 @@ fn a_long_list_is_read_once_if_the_engine_knows_lengths_and_fails_if_they_are_wr
             let reply = pieces.map_ok(Vec::from).try_concat().await;
             let reads = engine.reads.load(Relaxed);
             match error {
-                None => assert_eq!(reads, 2 * KEYS),
+                None | Some(2..) => assert_eq!(reads, 2 * KEYS),
                 // The first slice is read before the pass knows that the rows do not fit.
                 Some(0) => assert!(reads < KEYS + KEYS / 3, "{reads}"),
                 Some(_) => assert_eq!(reply.as_ref().unwrap_err().code(), tonic::Code::Internal),
@@ -232,7 +232,7 @@ fn a_long_list_is_read_once_if_the_engine_knows_lengths_and_fails_if_they_are_wr
             replies.extend(reply);
             drop(whole_pool(&access));
         }
-        assert!(replies[0] == replies[1]);
+        assert!(replies.len() == 3 && replies.iter().all(|reply| *reply == replies[0]));
     });
 }
 
