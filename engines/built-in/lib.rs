@@ -314,9 +314,11 @@ mod tests {
     fn the_lengths_of_values_pass_all_wrappers() {
         use engine_api::{Batch, Durability, Table};
 
-        for engine in ["redb", "lmdb"].map(|name| find(name).unwrap()) {
+        for (engine, word) in [(&REDB, "none"), (&REDB, "zstd"), (&LMDB, "none"), (&LMDB, "zstd")] {
             let dir = tempfile::tempdir().unwrap();
-            let opened = engine.open(dir.path(), &Options::defaults(engine.about)).unwrap();
+            let given = [("compression".to_owned(), word.to_owned())].into();
+            let options = Options::new(engine.about, &given).unwrap();
+            let opened = engine.open(dir.path(), &options).unwrap();
             let mut batch = Batch::default();
             batch.put(Table::Key, "short", vec![1; 10]);
             batch.put(Table::Key, "long", vec![2; 10_000]);

@@ -22,6 +22,7 @@ mod sample;
 mod view;
 mod write;
 
+use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -109,7 +110,8 @@ impl Compressed {
         // No decoder can be added or removed while the view is opened.
         let decoders = self.decoders.read();
         let stored = self.inner.view()?;
-        Ok(CompressedView { engine: self, stored, decoders: Arc::clone(&decoders) })
+        let decoders = Arc::clone(&decoders);
+        Ok(CompressedView { engine: self, stored, decoders, has_catalog: OnceCell::new() })
     }
 
     /// Runs `work` under the writer's lock. If `work` fails, no later commit may succeed.

@@ -1,15 +1,17 @@
 //! Expands the values that a view reads, and hides the catalog and the dictionaries.
 
+use std::cell::OnceCell;
 use std::ops::Bound::{self, Unbounded};
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
 use bytes::Bytes;
 use engine_api::{EngineError, Table, View};
+use engine_checked::COMPRESSION_KEY;
 
 use crate::Compressed;
 use crate::catalog::is_hidden;
-use crate::frame::{Decoders, expand, is_frame};
+use crate::frame::{Decoders, Header, expand, is_frame};
 
 pub(crate) struct CompressedView<'e> {
     pub engine: &'e Compressed,
@@ -17,6 +19,8 @@ pub(crate) struct CompressedView<'e> {
     pub stored: Box<dyn View + 'e>,
     /// At least the dictionaries that those rows need.
     pub decoders: Arc<Decoders>,
+    /// Whether the view has a catalog, once that was looked up. Without one, no row is a frame.
+    pub has_catalog: OnceCell<bool>,
 }
 
 impl CompressedView<'_> {
@@ -42,6 +46,14 @@ impl CompressedView<'_> {
         outcome
     }
 
+    fn has_catalog(&self) -> Result<bool, EngineError> {
+        if let Some(known) = self.has_catalog.get() {
+            return Ok(*known);
+        }
+        let found = self.stored.get(Table::Meta, COMPRESSION_KEY)?.is_some();
+        Ok(*self.has_catalog.get_or_init(|| found))
+    }
+
     /// Returns the value of a row of the key table.
     pub fn value(&self, key: &[u8], stored: Bytes) -> Result<Bytes, EngineError> {
         if !is_frame(&stored) {
@@ -63,6 +75,19 @@ impl View for CompressedView<'_> {
             Some(stored) if table == Table::Key => self.value(key, stored).map(Some),
             found => Ok(found),
         }
+    }
+
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        if table != Table::Key {
+            return Ok(None);
+        }
+        if !self.has_catalog()? {
+            return self.stored.length_hint(table, key);
+        }
+        // This reads the row, but does not expand it.
+        let Some(stored) = self.stored.get(table, key)? else { return Ok(None) };
+        let header = Header::of(&stored).map_err(|what| self.engine.corrupt(table, key, what))?;
+        Ok(Some(header.map_or(stored.len(), |header| header.value_bytes)))
     }
 
     fn scan(
