@@ -32,6 +32,7 @@ type kube struct {
 	leases, pods, events *resource
 	eventLease           atomic.Pointer[eventLease]
 	pagesMax             int          // if not 0, a list has so many pages, from a random pod on
+	keepsHistory         bool         // so the traffic has no compactions
 	watched              atomic.Int64 // acknowledged writes that each API server has to see
 }
 
@@ -276,15 +277,20 @@ func (t *traffic) send(window context.Context, drive func(context.Context, *seri
 		s := []*resource{t.leases, t.pods, t.events}[i%3]
 		return errOf(count(ctx, s.client(), s.prefix))
 	})
-	every(t.other, 0.14, func(ctx context.Context, _ int) error { // compacts to the revision of the turn before
-		reply, err := t.compactor.Put(ctx, "compact_rev_key", "")
-		if err != nil {
-			return err
-		}
-		return errOf(t.compactor.Compact(ctx, t.compactAt.Swap(reply.Header.Revision)))
-	})
+	if !t.keepsHistory {
+		every(t.other, 0.14, t.compact)
+	}
 	drive(window, t.writes, t.write)
 	loops.Wait()
+}
+
+// compact drops the history from before its previous call.
+func (t *traffic) compact(ctx context.Context, _ int) error {
+	reply, err := t.compactor.Put(ctx, "compact_rev_key", "")
+	if err != nil {
+		return err
+	}
+	return errOf(t.compactor.Compact(ctx, t.compactAt.Swap(reply.Header.Revision)))
 }
 
 func (t *traffic) reportLatency() {

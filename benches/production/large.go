@@ -112,18 +112,22 @@ func transfer(r *run) {
 		backUpAndRestore(r, k, m)
 	}
 
-	// As a voter, the new member would stop all writes until it has the snapshot.
-	k.stepBesideWrites("join", func() {
-		leader := r.admin(0)
-		r.addMembers(1)
-		must(leader.MemberAddAsLearner(r.ctx, []string{r.members[1].peerURL}))
-		defer r.reportPeak(r.members[1].dir)()
-		r.start(r.members[1], "existing")
-		k.awaitLearner()
-	})
+	k.join()
 	if m.isQuorate() && r.members[1].isQuorate() {
 		k.repair(r.members[1])
 	}
+}
+
+// join adds a learner. As a voter, the new member would stop all writes until it has the snapshot.
+func (k *kube) join() {
+	k.stepBesideWrites("join", func() {
+		leader := k.admin(0)
+		k.addMembers(1)
+		must(leader.MemberAddAsLearner(k.ctx, []string{k.members[1].peerURL}))
+		defer k.reportPeak(k.members[1].dir)()
+		k.start(k.members[1], "existing")
+		k.awaitLearner()
+	})
 }
 
 func backUpAndRestore(r *run, k *kube, m *member) {
@@ -248,6 +252,11 @@ func (k *kube) fillPods() {
 		k.report("pods", float64(len(k.pods.revisions)))
 		k.report("store MB", float64(size)/1e6)
 	})
+	k.spreadLoad()
+}
+
+// spreadLoad makes updates visit all pods, and limits the lists.
+func (k *kube) spreadLoad() {
 	k.pods.stride, k.pagesMax = 2654435761, 20 // a prime, so that each pod has its turn
 }
 

@@ -55,6 +55,7 @@ var scenarios = []scenario{
 	{"history-lists", "n=8", listCosts, ""},
 	{"large", "mb=2000,seconds=20,nodes=5000,percent=100,scrub=1800,objects=0", large, ""},
 	{"api-start", "mb=1000,random=0", apiStart, ""},
+	{"large-history", "mb=2000,seconds=20,nodes=5000,percent=100,objects=1", largeHistory, ""},
 	{"transfer", "mb=500,nodes=5000,percent=100,value=0,backup=1", transfer, ""},
 	{"churn", "rate=5000,keys=200000,bytes=400,retention=15,compact=1,warmup=4,seconds=45,n=200,conns=2", churn, ""},
 	{"outage-kill", outageDefaults + ",seconds=5,relay=0", killLeader, ""},
