@@ -375,6 +375,7 @@ pub struct ValueFile {
 
 /// The result of [`Engine::compression`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
 pub struct Compression {
     /// Whether new values are compressed. If not, a reclaim expands the old ones.
     pub is_on: bool,

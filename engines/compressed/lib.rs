@@ -25,6 +25,7 @@ mod write;
 use std::cell::OnceCell;
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use engine_api::{
@@ -69,6 +70,9 @@ pub struct Compressed {
     /// The place and kind of the first damage that was found. The next commit fails with it, even
     /// if the reader only logged it.
     damage: OnceLock<(String, &'static str)>,
+    /// By how much the running reclaim's rewrite has raised the bytes in use. LMDB counts whole
+    /// pages, and rows that change their length leave those part empty until the copy.
+    slack: AtomicI64,
     poison: Poison,
     reclaiming: ReclaimLock,
 }
@@ -89,6 +93,7 @@ impl Compressed {
             decoders: RwLock::default(),
             summary: Mutex::default(),
             damage: OnceLock::new(),
+            slack: AtomicI64::new(0),
             poison: Poison::default(),
             reclaiming: ReclaimLock::default(),
         };
@@ -162,9 +167,15 @@ impl Compressed {
     ) -> Result<Reclaimed, EngineError> {
         let _running = self.reclaiming.begin();
         let before = self.inner.size()?;
-        self.rewrite(rate)?;
-        self.reclaiming.check()?;
-        Ok(Reclaimed { before, ..reclaim()? })
+        let reclaimed =
+            self.rewrite(rate).and_then(|()| self.reclaiming.check()).and_then(|()| reclaim());
+        self.slack.store(0, Ordering::Relaxed);
+        Ok(Reclaimed { before, ..reclaimed? })
+    }
+
+    /// The bytes in use as if no value were compressed.
+    fn uncompressed_bytes(&self) -> Result<u64, EngineError> {
+        Ok(self.inner.size_in_use()? + self.compression().map_or(0, |now| now.saved_bytes))
     }
 }
 
@@ -201,7 +212,8 @@ impl Engine for Compressed {
 
     /// Counts the values uncompressed, so that what fits the quota also fits it in etcd.
     fn size_in_use(&self) -> Result<u64, EngineError> {
-        Ok(self.inner.size_in_use()? + self.compression().map_or(0, |now| now.saved_bytes))
+        let slack = self.slack.load(Ordering::Relaxed).max(0);
+        Ok(self.uncompressed_bytes()?.saturating_sub(slack as u64))
     }
 
     fn size_after_reclaim(&self) -> Result<u64, EngineError> {

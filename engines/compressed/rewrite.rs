@@ -8,10 +8,11 @@
 //! valid mix of old and new forms, and the next rewrite simply begins again.
 
 use std::ops::{Bound, ControlFlow};
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use engine_api::{Batch, Durability, Engine, EngineError, Table};
+use engine_api::{Batch, Compression, Durability, Engine, EngineError, Table};
 use engine_checked::COMPRESSION_KEY;
 use engine_shared::ONE_AT_A_TIME;
 use engine_shared::files::free_bytes;
@@ -65,8 +66,10 @@ impl Compressed {
     }
 
     fn rewrite_all(&self, is_on: bool, rate: u64) -> Result<(), EngineError> {
+        // A rewrite that stopped for lack of room would leave the files grown, and the disk full.
+        let growth = self.compression().map_or(0, Compression::extra_reclaim_bytes);
+        self.check_room(growth)?;
         let trained = if is_on { self.sample()?.train(&[]) } else { None };
-        self.check_room(0)?;
         let (dictionary, current) = self.as_writer(|writer| {
             let count = writer.catalog.dictionaries().count();
             let has_room = count < self.limits.dictionaries_max_of_rewrite();
@@ -88,7 +91,8 @@ impl Compressed {
             })?;
             let bytes: u64 = changes.iter().map(|change| change.new.len() as u64).sum();
             unsynced += bytes;
-            self.check_room(unsynced)?;
+            // The rows may get half-empty pages.
+            self.check_room(2 * unsynced)?;
             self.apply(changes)?;
             if unsynced >= SYNC_BYTES {
                 self.commit(&Batch::default(), Durability::Durable)?;
@@ -162,14 +166,18 @@ impl Compressed {
                 }
             }
             drop(view);
-            self.write_stored(writer, batch, Durability::Buffered)
+            let before = self.uncompressed_bytes()?;
+            self.write_stored(writer, batch, Durability::Buffered)?;
+            let growth = self.uncompressed_bytes()? as i64 - before as i64;
+            self.slack.fetch_add(growth, Ordering::Relaxed);
+            Ok(())
         })
     }
 
-    /// Fails unless the disk has room for rows of `bytes` in half-empty pages. A commit that finds
-    /// the disk full would stop the engine.
+    /// Fails unless the disk has room for `bytes`. A commit that finds the disk full would stop the
+    /// engine.
     fn check_room(&self, bytes: u64) -> Result<(), EngineError> {
-        let check = |free| check_space(&self.dir, free, 2 * bytes + COMMIT_BYTES);
+        let check = |free| check_space(&self.dir, free, bytes + COMMIT_BYTES);
         free_bytes(&self.dir).map_or(Ok(()), check)
     }
 }

@@ -51,8 +51,10 @@ impl Sample {
 
     /// Returns a new dictionary, if it is clearly better than `rival`, which may be empty.
     pub fn train(self, rival: &[u8]) -> Option<Trained> {
-        let probe = &self.training[..self.training.len().min(PROBE_BYTES)];
-        if self.bytes < SAMPLE_BYTES_MIN || Encoder::default().encode(probe).is_none() {
+        // The probe is spread over the sample, whose beginning may be all encrypted.
+        let step = self.training.len().div_ceil(PROBE_BYTES).max(1);
+        let probe = Vec::from_iter(self.training.chunks(PIECE_BYTES_MAX).step_by(step)).concat();
+        if self.bytes < SAMPLE_BYTES_MIN || Encoder::default().encode(&probe).is_none() {
             return None;
         }
         let mut dictionary = vec![0; self.training.len() / BYTES_PER_DICTIONARY_BYTE];

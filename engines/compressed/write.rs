@@ -204,16 +204,12 @@ impl Compressed {
         }
         let saved = catalog.value_bytes.saturating_sub(catalog.stored_bytes);
         // The values would also take page headers and branches, which redb counts as a sixteenth.
-        let saved_bytes = saved + saved / 16;
-        let is_on = self.is_on();
+        let mut now = Compression::default();
+        now.saved_bytes = saved + saved / 16;
+        now.is_on = self.is_on();
         // A row that grows may split a full page in two.
-        let rewrite_bytes = catalog.stored_bytes + if is_on { 0 } else { 2 * saved };
-        let dictionaries = catalog.dictionaries().count();
-        *self.summary.lock() = (is_on || !catalog.frames.is_empty()).then_some(Compression {
-            is_on,
-            saved_bytes,
-            rewrite_bytes,
-            dictionaries,
-        });
+        now.rewrite_bytes = catalog.stored_bytes + if now.is_on { 0 } else { 2 * saved };
+        now.dictionaries = catalog.dictionaries().count();
+        *self.summary.lock() = (now.is_on || !catalog.frames.is_empty()).then_some(now);
     }
 }

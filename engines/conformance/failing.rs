@@ -82,6 +82,10 @@ impl<E: Engine> Engine for Failing<E> {
         self.inner.size_in_use()
     }
 
+    fn compression(&self) -> Option<engine_api::Compression> {
+        self.inner.compression()
+    }
+
     fn size_after_reclaim(&self) -> Result<u64, EngineError> {
         self.inner.size_after_reclaim()
     }

@@ -88,6 +88,11 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         both("size_in_use", self.first.size_in_use(), second).map(|(size, _)| size)
     }
 
+    /// Like the sizes, this is the first engine's.
+    fn compression(&self) -> Option<engine_api::Compression> {
+        self.first.compression()
+    }
+
     fn size_after_reclaim(&self) -> Result<u64, EngineError> {
         let second = self.second.size_after_reclaim();
         both("size_after_reclaim", self.first.size_after_reclaim(), second).map(|(size, _)| size)

@@ -43,7 +43,11 @@ impl Engine for Prefixed<Compressed> {
     }
 
     fn size_in_use(&self) -> Result<u64, EngineError> {
-        Ok(self.0.size_in_use()? - self.0.compression().map_or(0, |now| now.saved_bytes))
+        self.0.size_in_use()
+    }
+
+    fn compression(&self) -> Option<Compression> {
+        self.0.compression()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
@@ -58,6 +62,10 @@ impl Engine for Prefixed<Compressed> {
 impl View for Prefixed<Box<dyn View + '_>> {
     fn get(&self, table: Table, key: &[u8]) -> Result<Option<Bytes>, EngineError> {
         Ok(self.0.get(table, key)?.map(|value| value.slice(skipped(table)..)))
+    }
+
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        Ok(self.0.length_hint(table, key)?.map(|length| length - skipped(table)))
     }
 
     fn scan(

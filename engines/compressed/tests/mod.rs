@@ -5,13 +5,16 @@ mod damage;
 mod erasure;
 mod model;
 
+use std::cell::Cell;
 use std::collections::BTreeMap;
 use std::ops::Bound::Unbounded;
+use std::rc::Rc;
 
 use bytes::Bytes;
 use engine_api::Options;
 use engine_checked::COMPRESSION_KEY;
 use engine_conformance::{Model, Rng};
+use engine_shared::reclaim::BETWEEN_SLICES;
 
 use super::*;
 use crate::catalog::{Catalog, dictionary_key};
@@ -127,6 +130,31 @@ fn root_version(inner: &impl Engine) -> u8 {
 }
 
 #[test]
+fn a_rewrite_does_not_raise_the_bytes_that_the_quota_counts() {
+    let dir = tempfile::tempdir().unwrap();
+    put_objects(&over_lmdb(dir.path(), OFF), 1, 0..3000);
+    for settings in [ON, OFF] {
+        let engine = Arc::new(over_lmdb(dir.path(), settings));
+        let (before, most) = (engine.size_in_use().unwrap(), Rc::new(Cell::new(0)));
+        let (watched, seen) = (engine.clone(), most.clone());
+        let watch = move || seen.set(seen.get().max(watched.size_in_use().unwrap()));
+        BETWEEN_SLICES.set(Some(Box::new(watch)));
+        engine.reclaim().unwrap();
+        BETWEEN_SLICES.set(None);
+        assert!((before / 2..before + before / 10).contains(&most.get()), "{most:?} of {before}");
+    }
+}
+
+#[test]
+fn old_values_that_do_not_shrink_keep_no_dictionary_from_being_learned() {
+    let (engine, rng) = (over(&Arc::new(Model::default()), ON), &mut Rng::new(1));
+    commit(&engine, |batch| (0..100).for_each(|n| batch.put(Table::Key, key(n), rng.bytes(4000))));
+    put_objects(&engine, 1, 100..2000);
+    engine.reclaim().unwrap();
+    assert_eq!(engine.compression().unwrap().dictionaries, 1);
+}
+
+#[test]
 fn the_setting_lasts_and_a_reclaim_rewrites_in_both_directions() {
     let inner = Arc::new(Model::default());
     put_objects(&over(&inner, KEEP), 1, 0..400);
@@ -206,7 +234,9 @@ fn values_that_do_not_shrink_are_stored_as_they_are() {
     });
     engine.reclaim().unwrap();
     assert!(rows(&*inner, Table::Key) == rows(&engine, Table::Key));
-    assert_eq!(engine.compression(), Some(Compression { is_on: true, ..Compression::default() }));
+    let Compression { is_on, saved_bytes, rewrite_bytes, dictionaries, .. } =
+        engine.compression().unwrap();
+    assert_eq!((is_on, saved_bytes, rewrite_bytes, dictionaries), (true, 0, 0, 0));
 }
 
 #[test]

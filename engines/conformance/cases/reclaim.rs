@@ -21,11 +21,16 @@ fn fill(engine: &impl Engine) -> u64 {
     ROWS
 }
 
+/// What the live data takes in the engine's files.
+fn stored_bytes(engine: &impl Engine) -> u64 {
+    engine.size_in_use().unwrap() - engine.compression().map_or(0, |now| now.saved_bytes)
+}
+
 pub fn sizes_follow_the_content<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
     let check = || {
-        let (in_use, size) = (engine.size_in_use().unwrap(), engine.size().unwrap());
+        let (in_use, size) = (stored_bytes(&engine), engine.size().unwrap());
         assert!(in_use <= size, "{in_use} bytes in use of {size}");
         in_use
     };
@@ -76,7 +81,7 @@ pub fn reclaim_gives_space_back<E: Engine>(open: impl Fn(&Path) -> E) {
     let after = engine.size().unwrap();
     assert!(near(reclaimed.after, after), "{reclaimed:?} where size says {after}");
     assert!(reclaimed.after < full / 4, "{} bytes of {full} are left", reclaimed.after);
-    assert!(engine.size_in_use().unwrap() <= engine.size().unwrap());
+    assert!(stored_bytes(&engine) <= engine.size().unwrap());
     let view = engine.view().unwrap();
     assert!(all_rows(&*view, Table::Key) == kept, "rows differ after reclaim");
     assert_eq!(view.get(Table::Meta, b"consistent_index").unwrap().unwrap(), "12345678");

@@ -117,7 +117,10 @@ impl Backup {
     ) -> Result<(Restored, Restoration), BackupError> {
         let staging = Staging::check(plan)?.begin(&plan.from, job)?;
         let (work, bytes) = (staging.work(), self.manifest_for(history, moment, job)?);
-        check_free_space(&work, bytes.map_or(0, |manifest| manifest.bytes), "restore")?;
+        // Only the restore itself shows how much the rows shrink. It then fails when the disk does.
+        if !plan.engine.compresses_new(&plan.options) {
+            check_free_space(&work, bytes.map_or(0, |manifest| manifest.bytes), "restore")?;
+        }
         let new_engine = || empty_engine(plan.engine, &plan.options, &work);
         let mut replica = self.replay(history, moment, &new_engine, job)?;
         let done = replica.renew(renewal.bump)?;

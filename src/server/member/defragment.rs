@@ -7,6 +7,7 @@
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
 use engine_api::{Engine, EngineError, Reclaim, Table};
@@ -34,9 +35,30 @@ type DefragResult = Option<Result<(), Status>>;
 pub(super) struct Defragmentation {
     /// Concurrent calls share this result.
     result: Mutex<Option<watch::Receiver<DefragResult>>>,
+    /// The last compaction that is known to have finished before it began.
+    compacted: AtomicI64,
 }
 
 impl Member {
+    /// Like [`Member::defragment`], but no dictionary keeps pieces of what was compacted before.
+    pub async fn defragment_after_compaction(self: &Arc<Self>) -> Result<(), Status> {
+        let now = self.now();
+        let at = now.store.compact_revision();
+        if now.engine.compression().is_some() {
+            drop(now);
+            // A defragmentation learns its dictionary from the rows that it finds at its start.
+            self.compacted(at).await?;
+            let last = self.defragmentation.result.lock().clone();
+            if let Some(mut last) = last
+                && self.defragmentation.compacted.load(Ordering::Relaxed) < at
+            {
+                last.wait_for(Option::is_some).await.ok();
+            }
+            self.defragmentation.compacted.fetch_max(at, Ordering::Relaxed);
+        }
+        self.defragment().await
+    }
+
     /// Returns the engine's free space to the file system.
     ///
     /// Concurrent calls share one defragmentation, which continues even if all the calls are
@@ -155,8 +177,15 @@ async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
         return claimed.map_err(|left| status::no_room_to_defragment(room / 2, left));
     }
     // An engine may count a page as used although deletes have left most of it empty.
-    let packed = blocking(move || packed_bytes(&*engine)).await.map_err(|_| status::stopped())?;
-    let bytes = bytes.min(packed.map_err(|error| member.engine_error(&error))?) + rewrite;
+    let packed = match member.shared.stored_bytes() {
+        // A scan would only find the uncompressed sizes. New pages are at least half full.
+        Some(stored) if rewrite > 0 => 2 * stored,
+        _ => {
+            let packed = blocking(move || packed_bytes(&*engine)).await;
+            packed.map_err(|_| status::stopped())?.map_err(|error| member.engine_error(&error))?
+        }
+    };
+    let bytes = bytes.min(packed) + rewrite;
     let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
     claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
 }

@@ -99,14 +99,22 @@ impl Installer {
             return Ok(());
         }
         let Overhead { paged_bytes_max, slack_bytes_max } = self.overhead;
-        let (reader, mut needed) =
-            (Reader::open(file).map_err(damaged(path))?, slack_bytes_max.min(size));
-        let mut estimator = Estimator::new((self.compresses)());
-        for table in Table::ALL {
-            reader.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
-                needed += loaded_row_bytes(estimator.row_bytes(table, key, value), paged_bytes_max);
-                ControlFlow::Continue(())
-            })?;
+        let reader = Reader::open(file).map_err(damaged(path))?;
+        let count = |mut estimator: Estimator| -> Result<u64, InstallError> {
+            let mut needed = slack_bytes_max.min(size);
+            for table in Table::ALL {
+                reader.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
+                    let bytes = estimator.row_bytes(table, key, value);
+                    needed += loaded_row_bytes(bytes, paged_bytes_max);
+                    ControlFlow::Continue(())
+                })?;
+            }
+            Ok(needed)
+        };
+        let mut needed = count(Estimator::new(false))?;
+        // Compressing all rows for an estimate is slow, so that is only done if it matters.
+        if needed > room && (self.compresses)() {
+            needed = count(Estimator::new(true))?;
         }
         if needed <= room { Ok(()) } else { Err(InstallError::NoRoom { needed, room }) }
     }

@@ -77,6 +77,34 @@ fn a_defragmentation_and_a_conversion_rewrite_in_both_directions() {
 }
 
 #[test]
+fn a_defragmentation_waits_for_the_compaction_before_it_learns_a_dictionary() {
+    needs::require!(Slow);
+    const SECRET: &str = "3f9a1c-never-to-be-found-again-77d0e2b4";
+    // The compaction takes about two seconds.
+    let setup =
+        Setup::new(&[ZSTD, "--compaction-batch-limit=10", "--compaction-sleep-interval=50ms"]);
+    let daemon = setup.start();
+    runtime().block_on(async {
+        let mut client = daemon.client();
+        let mut revision = 0;
+        for text in [SECRET, "public"] {
+            for n in 0..400 {
+                revision = client.put(&format!("k{n}"), object(n) + text).await.unwrap();
+            }
+        }
+        client.kv.compact(pb::CompactionRequest { revision, physical: false }).await.unwrap();
+        client.maintenance.defragment(pb::DefragmentRequest {}).await.unwrap();
+    });
+    wait_compressed(&daemon, true);
+    daemon.stop();
+    for file in std::fs::read_dir(setup.data.join("member/engine-redb")).unwrap() {
+        let path = file.unwrap().path();
+        let bytes = std::fs::read(&path).unwrap();
+        assert!(!bytes.windows(SECRET.len()).any(|it| it == SECRET.as_bytes()), "{path:?}");
+    }
+}
+
+#[test]
 fn the_quota_counts_uncompressed_bytes_and_etcds_alert_comes_first() {
     needs::require!(Slow);
     let setup = Setup::new(&[ZSTD, "--quota-backend-bytes=2000000"]);

@@ -257,7 +257,7 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         request: Request<pb::DefragmentRequest>,
     ) -> Result<Response<pb::DefragmentResponse>, Status> {
         let run = |_, _| async {
-            self.access.member.defragment().await?;
+            self.access.member.defragment_after_compaction().await?;
             Ok(pb::DefragmentResponse::default())
         };
         unary(&self.access, Method::Defragment, |_| false, request, run).await

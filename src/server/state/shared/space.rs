@@ -21,7 +21,13 @@ impl Shared {
             }
         };
         self.sizes[0].store(live, Ordering::Relaxed);
-        self.sizes[1].store(physical, Ordering::Relaxed);
+        if self.disk.notice().is_defragmenting && engine.compression().is_some() {
+            // The rewritten values grow the files until the copy replaces them. Like the copy,
+            // they must not raise NOSPACE.
+            self.sizes[1].fetch_min(physical, Ordering::Relaxed);
+        } else {
+            self.sizes[1].store(physical, Ordering::Relaxed);
+        }
         true
     }
 
