@@ -582,7 +582,8 @@ impl Generator {
             lease: pair.lease,
         });
         let value = self.value(world);
-        let free = |name: &str| holder(name).is_none_or(|pair| pair.lease == lease) && lease != 0;
+        // The holder does not call again, since Quorate then writes its key: docs/differences.md.
+        let free = |name: &str| holder(name).is_none() && lease != 0;
         choose!(self,
             3 => {
                 if free("l/") {
