@@ -2,6 +2,7 @@
 
 use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
 use std::io::{self, IoSlice};
+use std::os::fd::AsRawFd;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::Path;
 
@@ -143,17 +144,23 @@ pub fn write_parts(file: &File, parts: &[&[u8]], mut at: u64) -> io::Result<()> 
 
 /// Reads exactly `length` bytes at offset `at`, into memory that is not zeroed first.
 pub fn read_at(file: &File, length: usize, at: u64) -> io::Result<Vec<u8>> {
-    let mut bytes = Vec::with_capacity(length);
+    let mut bytes = Vec::<u8>::with_capacity(length);
     while bytes.len() < length {
-        let at = at + bytes.len() as u64;
-        match rustix::io::pread(file, rustix::buffer::spare_capacity(&mut bytes), at) {
+        let (done, left) = (bytes.len(), length - bytes.len());
+        let at = libc::off64_t::try_from(at + done as u64).map_err(io::Error::other)?;
+        let target = bytes.spare_capacity_mut().as_mut_ptr().cast();
+        // Tests inject read errors into libc, which rustix would bypass.
+        // SAFETY: the spare capacity has at least `left` bytes, and the file is open.
+        match usize::try_from(unsafe { libc::pread64(file.as_raw_fd(), target, left, at) }) {
             Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-            Ok(_) | Err(rustix::io::Errno::INTR) => {}
-            Err(error) => return Err(error.into()),
+            // SAFETY: the kernel has written that many more bytes.
+            Ok(read) => unsafe { bytes.set_len(done + read) },
+            Err(_) => match io::Error::last_os_error() {
+                error if error.kind() == io::ErrorKind::Interrupted => {}
+                error => return Err(error),
+            },
         }
     }
-    // The capacity may exceed the length that was asked for.
-    bytes.truncate(length);
     Ok(bytes)
 }
 
