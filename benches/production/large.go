@@ -39,9 +39,7 @@ func large(r *run) {
 
 	r.awaitIdle(2 * time.Minute) // a start reads ahead, which would count as the work of the compactions
 	c := r.admin(0)
-	compact := func() {
-		must(c.Compact(r.ctx, must(c.Put(r.ctx, "compact_rev_key", "")).Header.Revision, clientv3.WithCompactPhysical()))
-	}
+	compact := func() { r.compactAll(c) }
 	r.step("compaction of the last writes", compact)
 	k.putPods(c, len(k.pods.revisions)/20/podsPerTxn, func(int) int { return k.pods.next() })
 	r.awaitIdle(time.Minute)
@@ -49,6 +47,11 @@ func large(r *run) {
 	if m.isQuorate() && r.settings["scrub"] > 0 {
 		k.scrub(m)
 	}
+}
+
+// compactAll drops all history, and waits until its rows are deleted.
+func (r *run) compactAll(c *clientv3.Client) {
+	must(c.Compact(r.ctx, must(c.Put(r.ctx, "compact_rev_key", "")).Header.Revision, clientv3.WithCompactPhysical()))
 }
 
 // scrub restarts the member with a scrub that is due, and waits for its end or for the time limit.

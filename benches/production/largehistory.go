@@ -24,6 +24,12 @@ func largeHistory(r *run) {
 	start("cold start")
 	load("cold kube")
 	k.join()
+	k.members[1].stop(syscall.SIGTERM)
+	m.stop(syscall.SIGTERM)
+	evict(m.dir)
+	r.start(m, "new")
+	c := r.admin(0)
+	r.step("cold compaction", func() { r.compactAll(c) })
 }
 
 // fillTwice writes each pod twice, so that all values together have the scenario's size.
