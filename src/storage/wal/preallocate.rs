@@ -229,7 +229,7 @@ impl Worker {
             let path = self.dir.join(SPARES[(count % 2) as usize]);
             // A failure is ignored, because the WAL then creates the segment itself when needed,
             // and reports any error at that point.
-            let prepared = self.make(&path, count).ok();
+            let prepared = self.has_room().then(|| self.make(&path, count).ok()).flatten();
             if prepared.is_none() {
                 // On a disk that is nearly full, the file may have taken the last space before the
                 // failure.
@@ -240,6 +240,12 @@ impl Worker {
             }
             count += 1;
         }
+    }
+
+    /// Whether a spare would take at most half of the free space. An allocation that does not fit
+    /// holds all free space until it fails, and meanwhile other writers find the disk full.
+    fn has_room(&self) -> bool {
+        self.disk.space(&self.dir).is_none_or(|space| space.free / 2 >= self.options.segment_end())
     }
 
     fn make(&self, path: &Path, count: u64) -> Result<PreallocatedSegment, FileError> {
@@ -270,8 +276,24 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::disk_space::Space;
+
     use super::*;
     use crate::disk::MemDisk;
+
+    #[test]
+    fn a_spare_never_takes_the_last_free_space() {
+        for (free, has_spare) in [(4095, false), (8191, false), (8192, true)] {
+            let disk = MemDisk::new();
+            disk.report_space(Some(Space { free, size: 1 << 20, inodes: None }));
+            let disk: SharedDisk = Arc::new(disk);
+            let options = WalOptions { segment_bytes: 4096, ..WalOptions::default() };
+            let mut preallocator =
+                Preallocator::start(&disk, Path::new("/"), &options).unwrap().unwrap();
+            assert_eq!(preallocator.take().is_some(), has_spare, "{free}");
+            assert_eq!(disk.exists(Path::new("/0.tmp")).unwrap(), has_spare, "{free}");
+        }
+    }
 
     #[test]
     fn a_log_without_zeros_gets_its_next_segment_without_them() {
