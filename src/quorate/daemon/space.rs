@@ -10,6 +10,7 @@ use quorate_storage::disk::{OsDisk, SharedDisk, space_for};
 use quorate_storage::volumes::{Volume, Volumes};
 use quorate_storage::{is_no_space, wal};
 use quorate_telemetry::logging::with_causes;
+use tokio::time::Instant;
 
 use super::error::StartError;
 
@@ -17,6 +18,9 @@ use super::error::StartError;
 const POLL: Duration = Duration::from_millis(500);
 /// It is tried again once this much more is free.
 const MORE_BYTES: u64 = 1 << 20;
+/// The first and the longest wait after which it is tried again without more space.
+const PATIENCE_MIN: Duration = Duration::from_secs(2);
+const PATIENCE_MAX: Duration = Duration::from_secs(300);
 
 fn reserve(config: &Config) -> Reserve {
     Reserve(config.extra().disk_reserve_bytes)
@@ -56,10 +60,38 @@ pub(super) fn make_room(config: &Config, disk: &SharedDisk) {
     }
 }
 
+/// Decides when a start that has met a full disk is tried again.
+pub(super) struct Retry {
+    patience: Duration,
+}
+
+impl Retry {
+    pub(super) fn new() -> Self {
+        Retry { patience: PATIENCE_MIN }
+    }
+
+    /// Returns once the `free` bytes or inodes exceed the `least` that were seen. The disk may have
+    /// been full for only a moment, before the first look, so it also returns after a time that
+    /// doubles.
+    async fn wait(&mut self, mut least: (u64, u64), free: impl Fn() -> (u64, u64)) {
+        let deadline = Instant::now() + self.patience;
+        while Instant::now() < deadline {
+            tokio::time::sleep(POLL).await;
+            let (bytes, inodes) = free();
+            if bytes >= least.0 + MORE_BYTES || inodes > least.1 {
+                return;
+            }
+            least = (least.0.min(bytes), inodes);
+        }
+        self.patience = PATIENCE_MAX.min(2 * self.patience);
+    }
+}
+
 /// Waits for more space if a restart has failed for lack of it. Returns any other `error`.
 pub(super) async fn wait_for_room(
     config: &Config,
     disk: &SharedDisk,
+    retry: &mut Retry,
     error: StartError,
 ) -> Result<(), StartError> {
     let text = with_causes(&error);
@@ -77,16 +109,10 @@ pub(super) async fn wait_for_room(
         let spaces = volumes.distinct().filter_map(|volume| volumes.space(volume));
         spaces.fold((0, 0), |sum, it| (sum.0 + it.free, sum.1 + it.inodes.unwrap_or(0)))
     };
-    let mut least = free();
+    let least = free();
     make_room(config, disk);
-    loop {
-        tokio::time::sleep(POLL).await;
-        let (bytes, inodes) = free();
-        if bytes >= least.0 + MORE_BYTES || inodes > least.1 {
-            return Ok(());
-        }
-        least = (least.0.min(bytes), inodes);
-    }
+    retry.wait(least, free).await;
+    Ok(())
 }
 
 pub(super) fn warn_of_small_disk(config: &Config) {
@@ -100,5 +126,21 @@ pub(super) fn warn_of_small_disk(config: &Config) {
             advice = "enlarge the disk, or lower --quota-backend-bytes and --quota-physical-bytes",
             "the disk is smaller than the quotas need, so it fills before they are reached"
         );
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_start_is_tried_again_at_once_with_more_space_and_ever_more_seldom_without() {
+        let (mut retry, mut waits) = (Retry::new(), Vec::new());
+        for more in [0, 0, MORE_BYTES, 0, 0, 0, 0, 0, 0, 0, 0] {
+            let began = Instant::now();
+            retry.wait((1000, 0), || (1000 + more, 0)).await;
+            waits.push(began.elapsed().as_secs());
+        }
+        assert_eq!(waits, [2, 4, 0, 8, 16, 32, 64, 128, 256, 300, 300]);
     }
 }

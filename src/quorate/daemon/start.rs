@@ -93,6 +93,7 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
     let marks = Marks::new(process.disk.clone(), &process.config.member.data_dir);
     repair::report_history(&*process.disk, &process.config.member.data_dir);
     open::check_wal(&mut process)?;
+    let mut retry = space::Retry::new();
     loop {
         // The damage marker on disk may record more severe damage than `finding`.
         finding = marks.read()?.into_iter().chain(finding).max_by_key(|finding| finding.kind);
@@ -109,7 +110,8 @@ pub(super) async fn start(config: &Config) -> Result<Daemon, StartError> {
             }
             Err(error) if error.finding().is_some() => error.finding(),
             Err(error) => {
-                space::wait_for_room(&process.config, &(process.disk.clone() as _), error).await?;
+                let disk = process.disk.clone() as _;
+                space::wait_for_room(&process.config, &disk, &mut retry, error).await?;
                 // A first start may have written its WAL by now, and must not force it.
                 if process.config.cluster.force_new {
                     process.config.cluster.force_new =
