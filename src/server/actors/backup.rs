@@ -37,6 +37,12 @@ use crate::actors::applier::snapshot_export::with_flushed;
 use crate::runtime::spawn::hand_over;
 use crate::state::shared::{Shared, SpaceClaim};
 
+/// The size of the shipper's blocking pool: one thread for a snapshot, and one for the requests to
+/// a directory meanwhile. Without a limit, the reads and deletions of merges grow the pool to about
+/// 20 threads, and the uploads keep them all from expiring. The allocator retains 5 to 10 MiB for
+/// each thread that has read segments.
+pub const POOL_THREADS: usize = 2;
+
 /// When estimating the cost of a state digest, this many bytes of v2 data count as one item.
 const V2_BYTES_PER_ITEM: u64 = 200;
 

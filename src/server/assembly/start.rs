@@ -138,7 +138,7 @@ pub fn start(
         started.backup = Some(mailbox.addr());
         let member = started.access.member.clone();
         let shipper = build.backup(destination, tap.clone(), member, disk.clone());
-        mailbox.start_in(&*threads.thread("backup"), shipper);
+        mailbox.start_in(&*threads.thread_with_pool("backup", backup::POOL_THREADS), shipper);
         tap
     });
     let applier = build.applier(machine, installer, peers.members, tokens, tap);

@@ -95,6 +95,12 @@ impl Aside {
 pub trait Threads {
     /// Starts a new, dedicated thread.
     fn thread(&mut self, name: &'static str) -> Box<dyn Thread>;
+
+    /// Like [`Threads::thread`], but at most `pool_max` threads run its [`blocking`] work, and
+    /// further work waits for them. The default suits threads that have no pool of their own.
+    fn thread_with_pool(&mut self, name: &'static str, _pool_max: usize) -> Box<dyn Thread> {
+        self.thread(name)
+    }
 }
 
 /// Arbiters, kept so that they can be stopped together.
@@ -103,7 +109,10 @@ pub struct Arbiters(pub Vec<Arbiter>);
 
 impl Arbiters {
     pub fn start(&mut self, name: &'static str) -> ArbiterHandle {
-        let arbiter = arbiter(name);
+        self.keep(arbiter(name))
+    }
+
+    fn keep(&mut self, arbiter: Arbiter) -> ArbiterHandle {
         let handle = arbiter.handle();
         self.0.push(arbiter);
         handle
@@ -113,6 +122,17 @@ impl Arbiters {
 impl Threads for Arbiters {
     fn thread(&mut self, name: &'static str) -> Box<dyn Thread> {
         Box::new(self.start(name))
+    }
+
+    fn thread_with_pool(&mut self, name: &'static str, pool_max: usize) -> Box<dyn Thread> {
+        let arbiter = Arbiter::with_tokio_rt(move || {
+            tokio::runtime::Builder::new_current_thread()
+                .enable_all()
+                .max_blocking_threads(pool_max)
+                .build()
+                .expect("the process has file descriptors for an event loop")
+        });
+        Box::new(self.keep(set_up(arbiter, name)))
     }
 }
 
@@ -206,7 +226,10 @@ pub fn hand_over<T: Send>(
 
 /// Starts an arbiter thread, with a name that `top -H` shows.
 pub fn arbiter(name: &'static str) -> Arbiter {
-    let arbiter = Arbiter::new();
+    set_up(Arbiter::new(), name)
+}
+
+fn set_up(arbiter: Arbiter, name: &'static str) -> Arbiter {
     arbiter.spawn_fn(move || {
         quorate_priority::prompt();
         quorate_telemetry::logging::never_block_here();
@@ -219,7 +242,40 @@ pub fn arbiter(name: &'static str) -> Arbiter {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+    use std::time::Duration;
+
     use super::*;
+
+    #[test]
+    fn a_burst_of_blocking_work_waits_for_a_limited_pool() {
+        actix::System::new().block_on(async {
+            let mut arbiters = Arbiters::default();
+            let (reply, counts) = tokio::sync::oneshot::channel();
+            let burst = move || {
+                let running = Arc::new(());
+                let jobs = (0..10).map(|_| {
+                    let running = Arc::downgrade(&running);
+                    blocking(move || {
+                        let this = running.upgrade().expect("the burst waits for its jobs");
+                        // The pause only makes the jobs overlap if the pool lets them.
+                        std::thread::sleep(Duration::from_millis(10));
+                        Arc::strong_count(&this) - 1
+                    })
+                });
+                let jobs: Vec<_> = jobs.collect();
+                task(async move {
+                    let counts = futures_util::future::try_join_all(jobs).await;
+                    drop(running);
+                    reply.send(counts.unwrap()).unwrap();
+                });
+            };
+            arbiters.thread_with_pool("limited", 2).run(Box::new(burst));
+            let counts: Vec<usize> = counts.await.unwrap();
+            assert!(counts.iter().all(|count| *count <= 2), "jobs at once: {counts:?}");
+            assert!(arbiters.0[0].stop());
+        });
+    }
 
     /// Pipes 1, 2, 3, ... until `until` is consumed. Returns the consumed numbers, and how many
     /// were produced.
