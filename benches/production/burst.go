@@ -3,6 +3,7 @@ package main
 // Which request comes next in a cluster: its kind, its object, and its place in that object's burst.
 
 import (
+	"slices"
 	"strings"
 	"sync"
 )
@@ -61,6 +62,25 @@ func (p *population) advance(b burst, revision int64) {
 	} else {
 		p.active = append(p.active, b)
 	}
+}
+
+// remove takes out the objects that were last written at or before revision. No request may be open.
+func (p *population) remove(revision int64) (removed []burst) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	isOld := func(b burst) bool { return b.revision <= revision }
+	for _, b := range slices.Concat(p.resting, p.active) {
+		if isOld(b) {
+			removed = append(removed, b)
+		}
+	}
+	p.resting, p.active = slices.DeleteFunc(p.resting, isOld), slices.DeleteFunc(p.active, isOld)
+	return removed
+}
+
+// changes says whether the next request is a write that should take effect.
+func (b burst) changes() bool {
+	return b.requests[0] == opCreate || b.requests[0] == opUpdate || b.requests[0] == opDelete
 }
 
 func (b burst) nextVersion() int {

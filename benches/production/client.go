@@ -13,6 +13,7 @@ import (
 	clientv3 "go.etcd.io/etcd/client/v3"
 	"go.uber.org/zap"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/codes"
 	"google.golang.org/grpc/status"
 )
@@ -54,6 +55,10 @@ func (r *run) client(who string, i int) *clientv3.Client {
 	options := []grpc.DialOption{grpc.WithContextDialer(dial), grpc.WithChainUnaryInterceptor(attempt)}
 	if window := int32(r.settings["window"]) << 10; window > 0 {
 		options = append(options, grpc.WithStaticStreamWindowSize(window), grpc.WithStaticConnWindowSize(window))
+	}
+	if r.isSoak() { // After a long kill, gRPC's default backoff would idle for up to two minutes.
+		options = append(options, grpc.WithConnectParams(grpc.ConnectParams{MinConnectTimeout: 20 * time.Second,
+			Backoff: backoff.Config{BaseDelay: 2 * time.Second, Multiplier: 1, Jitter: 0.5, MaxDelay: 2 * time.Second}}))
 	}
 	c := r.admin(i, options...)
 	r.get(c, "connect")

@@ -26,7 +26,8 @@ type feed struct {
 	writes   []mark
 	latest   int64 // of the writes
 	events   [apiServers][]mark
-	progress int // responses
+	reached  [apiServers]int64 // by events or progress responses
+	progress int               // responses
 }
 
 func (f *feed) wrote(revision int64, sent time.Time) {
@@ -35,25 +36,51 @@ func (f *feed) wrote(revision int64, sent time.Time) {
 	f.writes, f.latest = append(f.writes, mark{revision, sent.Sub(programStart)}), max(f.latest, revision)
 }
 
-// follow records the responses of API server i's watch, until that ends.
-func (f *feed) follow(ctx context.Context, r *run, i int, replies clientv3.WatchChan) {
-	for reply := range replies {
-		now := time.Since(programStart)
-		if reply.Err() != nil && ctx.Err() == nil {
-			r.countError("a watcher failed: %v", reply.Err())
-		}
-		f.mu.Lock()
-		if reply.IsProgressNotify() {
-			f.progress++
-		}
-		for _, event := range reply.Events {
-			if event.PrevKv == nil && !event.IsCreate() {
-				r.countError("an event without prev_kv")
+// follow records the responses of API server i's watch of what comes after revision. If a fault
+// ends the watch, such as the lack of a leader, it watches again from where it was.
+func (f *feed) follow(ctx context.Context, r *run, i int, c *clientv3.Client, key string, revision int64, options ...clientv3.OpOption) {
+	f.mu.Lock()
+	f.reached[i] = revision
+	f.mu.Unlock()
+	for {
+		for reply := range c.Watch(ctx, key, append(options, clientv3.WithPrevKV(), clientv3.WithRev(revision+1))...) {
+			if reply.CompactRevision != 0 {
+				r.countError("a watcher failed: %v", reply.Err())
+				return
 			}
-			f.events[i] = append(f.events[i], mark{event.Kv.ModRevision, now})
+			if reply.Err() != nil && ctx.Err() == nil {
+				r.countDisruption("a watcher failed: %v", reply.Err())
+			}
+			revision = f.record(r, i, &reply)
 		}
-		f.mu.Unlock()
+		if !r.hasFaults || !sleep(ctx, time.Second) {
+			return
+		}
 	}
+}
+
+// record returns the revision that API server i has reached with this response.
+func (f *feed) record(r *run, i int, reply *clientv3.WatchResponse) int64 {
+	now := time.Since(programStart)
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if reply.Err() == nil && reply.IsProgressNotify() {
+		f.progress++
+		f.reached[i] = max(f.reached[i], reply.Header.Revision)
+	}
+	for _, event := range reply.Events {
+		if event.PrevKv == nil && !event.IsCreate() {
+			r.countError("an event without prev_kv")
+		}
+		f.events[i], f.reached[i] = append(f.events[i], mark{event.Kv.ModRevision, now}), max(f.reached[i], event.Kv.ModRevision)
+	}
+	return f.reached[i]
+}
+
+func (f *feed) hasReached(revision int64) bool {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	return slices.Min(f.reached[:]) >= revision
 }
 
 func (f *feed) hasCaughtUp() bool {

@@ -30,23 +30,18 @@ type resource struct {
 type kube struct {
 	*run
 	leases, pods, events *resource
-	eventLease           atomic.Pointer[eventLease]
+	eventLease           clientv3.LeaseID
 	pagesMax             int          // if not 0, a list has so many pages, from a random pod on
 	keepsHistory         bool         // so the traffic has no compactions
 	watched              atomic.Int64 // acknowledged writes that each API server has to see
 }
 
-type eventLease struct {
-	id     clientv3.LeaseID
-	events ledger // filled only if the scenario has faults
-}
-
-// newEventLease grants the lease for the events from now on. It outlasts the run.
+// newEventLease grants the lease for the events. It outlasts the run.
 func (k *kube) newEventLease() {
 	k.retry("grant a lease", func(ctx context.Context) error {
 		reply, err := k.events.client().Grant(ctx, int64((time.Hour + k.timeLimit()).Seconds()))
 		if err == nil {
-			k.eventLease.Store(&eventLease{id: reply.ID})
+			k.eventLease = reply.ID
 		}
 		return err
 	})
@@ -152,13 +147,9 @@ func (k *kube) write(ctx context.Context, _ int) error {
 	switch rand.IntN(8) {
 	case 0:
 		i := int(k.events.turn.Add(1))
-		name, lease := key(k.events.prefix, i), k.eventLease.Load()
-		err := errOf(k.events.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", 0)).
-			Then(clientv3.OpPut(name, k.events.object(i), clientv3.WithLease(lease.id))).Commit())
-		if err == nil && k.hasFaults {
-			lease.events.add(name)
-		}
-		return err
+		name := key(k.events.prefix, i)
+		return errOf(k.events.client().Txn(ctx).If(clientv3.Compare(clientv3.ModRevision(name), "=", 0)).
+			Then(clientv3.OpPut(name, k.events.object(i), clientv3.WithLease(k.eventLease))).Commit())
 	case 1, 2:
 		s = k.pods
 	}

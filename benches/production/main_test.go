@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"go.etcd.io/etcd/api/v3/mvccpb"
 )
 
 func TestEachRoundBeginsWithTheNextServer(t *testing.T) {
@@ -28,6 +30,64 @@ func TestArguments(t *testing.T) {
 		"a=true disk-hang,members=1", "a=true full-disk,small=4", "a=true cluster,compaction=0", "a=true busy-host,loops=0"} {
 		if _, _, err := parseArguments(strings.Fields(args)); err == nil {
 			t.Errorf("%s is accepted", args)
+		}
+	}
+}
+
+func TestEachVictimOfASoakGetsEachKindOfKill(t *testing.T) {
+	seen := map[[3]any]bool{}
+	for kill := range 8 {
+		victim, leads, isLong := planKill(kill, 3)
+		if seen[[3]any{victim, leads, isLong}] = true; victim != 1 && victim != 2 {
+			t.Errorf("kill %d strikes member %d", kill, victim)
+		}
+	}
+	if len(seen) != 8 {
+		t.Errorf("got only %v", seen)
+	}
+}
+
+func TestASoakFindsLostWrites(t *testing.T) {
+	k := &kinds[1]
+	stored := func(version int, revision int64) []*mvccpb.KeyValue {
+		return []*mvccpb.KeyValue{{Key: []byte(k.key(7)), Value: []byte(k.generate(7, version)), ModRevision: revision}}
+	}
+	// The object has version 1 at revision 10 before op.
+	for name, c := range map[string]struct {
+		op, acknowledged string
+		found            []*mvccpb.KeyValue
+		isWrong          bool
+	}{
+		"sound":                    {"", "", stored(1, 10), false},
+		"lost create":              {"", "", nil, true},
+		"other value":              {"", "", stored(2, 10), true},
+		"unknown write":            {"", "", stored(1, 11), true},
+		"lost update":              {"u", "before", stored(1, 10), true},
+		"lost delete":              {"d", "before", stored(1, 10), true},
+		"deleted":                  {"d", "before", nil, false},
+		"update after the read":    {"u", "during", stored(1, 10), false},
+		"delete before the read":   {"d", "during", nil, false},
+		"open update, applied":     {"u", "", stored(2, 20), false},
+		"open update, older write": {"u", "", stored(0, 9), true},
+		"open update, absent":      {"u", "", nil, true},
+		"open delete, applied":     {"d", "", nil, false},
+	} {
+		b := burst{id: 7, version: 1, revision: 10, requests: c.op}
+		v := newInventory(&population{kind: k, resting: []burst{b}})
+		if c.op != "" {
+			v.begin(b)
+		}
+		if c.acknowledged == "before" {
+			v.acknowledge(b, 20)
+		}
+		wrong := v.compare(func() []*mvccpb.KeyValue {
+			if c.acknowledged == "during" {
+				v.acknowledge(b, 20)
+			}
+			return c.found
+		})
+		if (len(wrong) > 0) != c.isWrong {
+			t.Errorf("%s: got %v", name, wrong)
 		}
 	}
 }

@@ -36,6 +36,7 @@ type controlPlane struct {
 	stores              []*store // in the order of kinds
 	watched             []*store
 	health, compactors  [apiServers]*clientv3.Client
+	compactorFeed       feed
 	leases              [apiServers]sharedLease
 	firstRevision       int64 // of the measurement
 	deck                []int
@@ -47,9 +48,13 @@ type controlPlane struct {
 
 func clusterFixed(r *run) {
 	p := r.newControlPlane()
-	p.load(func(window context.Context) {
-		atRate(window, float64(r.settings["rate"]*len(p.deck))/1000, func(due time.Time, _ int) { p.request(due) })
-	})
+	p.load(p.atItsRate(p.request))
+}
+
+func (p *controlPlane) atItsRate(request func(due time.Time)) (drive func(window context.Context)) {
+	return func(window context.Context) {
+		atRate(window, float64(p.settings["rate"]*len(p.deck))/1000, func(due time.Time, _ int) { request(due) })
+	}
 }
 
 func clusterMax(r *run) {
@@ -89,12 +94,11 @@ func (r *run) newControlPlane() *controlPlane {
 	watching, stop := context.WithCancel(clientv3.WithRequireLeader(r.ctx))
 	r.cleanups = append(r.cleanups, stop)
 	p.firstRevision = r.get(p.health[0], "now").Header.Revision
-	from := clientv3.WithRev(p.firstRevision + 1)
 	for i := range apiServers {
 		for _, s := range p.watched {
-			go s.feed.follow(watching, r, i, s.clients[i].Watch(watching, s.prefix(), from, clientv3.WithPrefix(), clientv3.WithPrevKV(), clientv3.WithProgressNotify()))
+			go s.feed.follow(watching, r, i, s.clients[i], s.prefix(), p.firstRevision, clientv3.WithPrefix(), clientv3.WithProgressNotify())
 		}
-		go new(feed).follow(watching, r, i, p.compactors[i].Watch(watching, compactKey, from, clientv3.WithPrevKV()))
+		go p.compactorFeed.follow(watching, r, i, p.compactors[i], compactKey, p.firstRevision)
 	}
 	r.awaitIdle(3 * time.Second)
 	r.wait(settleTime)
@@ -103,14 +107,25 @@ func (r *run) newControlPlane() *controlPlane {
 
 var errStale = errors.New("a request with a stale revision took effect")
 
+func (p *controlPlane) nextStore() *store { return p.stores[p.deck[int(p.turn.Add(1))%len(p.deck)]] }
+
+func (p *controlPlane) events() *store {
+	return p.stores[slices.IndexFunc(p.stores, (*store).isEvents)]
+}
+
+// call returns the series and the function for the next request of b.
+func (p *controlPlane) call(b burst) (*series, func(context.Context, *store, int, burst) (int64, error)) {
+	if b.requests[0] == opGet {
+		return p.gets, p.read
+	}
+	return p.writes, p.write
+}
+
 // request makes the next request of the mix, through any of the API servers.
 func (p *controlPlane) request(due time.Time) {
-	s := p.stores[p.deck[int(p.turn.Add(1))%len(p.deck)]]
+	s := p.nextStore()
 	b := s.take()
-	times, send := p.writes, p.write
-	if b.requests[0] == opGet {
-		times, send = p.gets, p.read
-	}
+	times, send := p.call(b)
 	p.timed(times, due, rand.IntN(apiServers), func(ctx context.Context, server int) error {
 		revision, err := send(ctx, s, server, b)
 		if err == nil {
@@ -196,6 +211,12 @@ func (l *sharedLease) next(ctx context.Context, c *clientv3.Client) (clientv3.Le
 func (p *controlPlane) compact(window context.Context) {
 	c, previous := p.compactors[0], p.firstRevision
 	for sleep(window, time.Duration(p.settings["compaction"])*time.Second) {
+		// A watcher of a killed member has to be able to resume, or its events could not be checked.
+		for p.hasFaults && !p.watchersHaveReached(previous) {
+			if !sleep(window, time.Second) {
+				return
+			}
+		}
 		p.timed(p.compactions, time.Now(), 0, func(ctx context.Context, _ int) error {
 			reply, err := c.Put(ctx, compactKey, fmt.Sprint(previous))
 			if err == nil {
@@ -205,6 +226,10 @@ func (p *controlPlane) compact(window context.Context) {
 			return err
 		})
 	}
+}
+
+func (p *controlPlane) watchersHaveReached(revision int64) bool {
+	return p.compactorFeed.hasReached(revision) && !slices.ContainsFunc(p.watched, func(s *store) bool { return !s.feed.hasReached(revision) })
 }
 
 // send runs drive beside the requests that do not depend on the writes.
@@ -219,7 +244,7 @@ func (p *controlPlane) send(window context.Context, drive func(window context.Co
 	every(healthChecksPerSecond, func(ctx context.Context, i int) error {
 		return errOf(p.health[i%apiServers].Get(ctx, "/registry/health"))
 	})
-	events := p.stores[slices.IndexFunc(p.stores, (*store).isEvents)]
+	events := p.events()
 	every(countsPerSecond, func(ctx context.Context, i int) error {
 		return errOf(count(ctx, events.clients[i%apiServers], events.prefix()))
 	})
@@ -232,12 +257,7 @@ func (p *controlPlane) load(drive func(window context.Context)) {
 	reportLeaderChanges := p.countLeaderChanges(p.members)
 	cpu := p.measure(func() {
 		p.send(p.window(), drive)
-		draining, stop := context.WithTimeout(p.ctx, p.deadline())
-		defer stop()
-		for _, s := range p.watched {
-			for !s.feed.hasCaughtUp() && sleep(draining, 10*time.Millisecond) {
-			}
-		}
+		p.awaitEvents()
 	})
 	reportLeaderChanges()
 	requests := p.writes.succeeded() + p.gets.succeeded() + p.other.succeeded() + p.compactions.succeeded()
@@ -245,6 +265,23 @@ func (p *controlPlane) load(drive func(window context.Context)) {
 	p.report("requests per second", requests/p.duration().Seconds())
 	p.reportCost(cpu, requests)
 	p.report("compactions", p.compactions.succeeded())
+	p.reportCallsAndEvents()
+	if p.settings["mix"] > 0 {
+		p.reportMix()
+	}
+}
+
+func (p *controlPlane) awaitEvents() {
+	draining, stop := context.WithTimeout(p.ctx, p.deadline())
+	defer stop()
+	for _, s := range p.watched {
+		for !s.feed.hasCaughtUp() && sleep(draining, 10*time.Millisecond) {
+		}
+	}
+}
+
+// reportCallsAndEvents reports the latencies, and counts each missing or misplaced event as an error.
+func (p *controlPlane) reportCallsAndEvents() {
 	lag := &series{name: "write to event"}
 	for _, s := range p.watched {
 		missing, disordered := s.feed.match(lag)
@@ -255,9 +292,6 @@ func (p *controlPlane) load(drive func(window context.Context)) {
 	p.percentiles(lag, 50, 99, 100)
 	p.percentiles(p.gets, 50, 99)
 	p.percentiles(p.compactions, 100)
-	if p.settings["mix"] > 0 {
-		p.reportMix()
-	}
 }
 
 func (p *controlPlane) reportMix() {

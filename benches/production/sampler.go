@@ -27,6 +27,9 @@ func newSampler(r *run) *sampler {
 // take marks the member that is about to be killed, if there is one.
 func (s *sampler) take(victim *member) {
 	for _, m := range s.members {
+		if m.hasEnded() {
+			continue
+		}
 		s.add("anonymous memory MiB", m.name, float64(m.proc("status", "RssAnon:"))/1024, m == victim)
 		s.add("open files", m.name, float64(len(m.openFiles())), m == victim)
 		s.add("data directory MiB", m.name, directoryMiB(m.dir), m == victim)
