@@ -70,7 +70,7 @@ var scenarios = []scenario{
 	{"disk-pauses", outageDefaults + ",seconds=15,disk=2000,stall=200,every=5", pauseAllDisks, ""},
 	{"full-disk", "members=3,seconds=60,disk=260,small=3,leads=0,bytes=1000000,deadline=10", fillDisks, ""},
 	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
-	{"soak", "members=3,seconds=3600,nodes=300,pods=3000,rate=125,compaction=300,deadline=120,ttl=300,every=240,behind=7000,scrub=120,retention=600,sample=10", soak, ""},
+	{"soak", "members=3,seconds=3600,nodes=300,pods=3000,rate=100,compaction=300,deadline=120,ttl=300,every=240,behind=7000,scrub=120,retention=600,sample=10", soak, ""},
 }
 
 // A workload is a scenario with its settings.
