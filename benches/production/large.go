@@ -51,7 +51,7 @@ func large(r *run) {
 
 // compactAll drops all history, and waits until its rows are deleted.
 func (r *run) compactAll(c *clientv3.Client) {
-	must(c.Compact(r.ctx, must(c.Put(r.ctx, "compact_rev_key", "")).Header.Revision, clientv3.WithCompactPhysical()))
+	must(c.Compact(r.ctx, must(c.Put(r.ctx, compactKey, "")).Header.Revision, clientv3.WithCompactPhysical()))
 }
 
 // scrub restarts the member with a scrub that is due, and waits for its end or for the time limit.

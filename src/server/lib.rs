@@ -2,8 +2,8 @@
 //! process.
 //!
 //! A module imports only from lower layers: `runtime` ← `state` ← `actors` ← `member` ← `api` ←
-//! `assembly`. ARCHITECTURE.md has the layers, and a map of the code. All of this crate may change
-//! in any release.
+//! `assembly`. docs/internals/code-map.md has the layers, and a map of the code. All of this crate
+//! may change in any release.
 
 pub mod access;
 pub mod actors;

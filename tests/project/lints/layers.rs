@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the
-/// highest. ARCHITECTURE.md draws them.
+/// highest. docs/internals/code-map.md lists them.
 const LAYERS: [&str; 22] = [
     "scheduler",
     "audit",
