@@ -67,8 +67,8 @@ impl RaftActor {
                     "local-member-id" = %self.deps.shared.member_id,
                     leading = self.node.is_leader(),
                     "the disk under the WAL does not answer: if the other members can, they commit \
-                     without this one, which takes part again by itself; look for errors and overload of \
-                     the disk, and replace the member if it stays so"
+                     without this one, which takes part again by itself; if the disk is full, make \
+                     room; otherwise look for errors and overload, and replace the member if it stays so"
                 );
             }
             (false, Some(since)) => {
