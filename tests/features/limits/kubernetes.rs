@@ -64,6 +64,15 @@ async fn wait_counted(cluster: &Cluster, deck: &Deck, reports: usize) {
     }
 }
 
+/// Repeats a write for as long as `max-history-bytes` refuses it. Marking the reports for deletion
+/// puts each again, which reaches that limit if no compaction comes in between.
+async fn once_compacted<T>(write: impl AsyncFn() -> Result<T, String>) -> T {
+    wait_for("a compaction", async || {
+        write().await.inspect_err(|why| assert!(why.contains("max-history-bytes"), "{why}"))
+    })
+    .await
+}
+
 #[test]
 fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
     needs::require!(KubeApiserver);
@@ -109,13 +118,18 @@ fn a_flood_of_one_resource_stops_nothing_else_and_can_be_deleted() {
 
         for name in created.into_iter().map(Result::unwrap) {
             let path = format!("{REPORTS}/{name}");
-            let mut marked = api.ok("DELETE", &path, None).await;
+            let mut marked =
+                once_compacted(async || match api.request("DELETE", &path, None).await {
+                    (200..300, marked) => Ok(marked),
+                    (_, refusal) => Err(refusal.to_string()),
+                })
+                .await;
             assert!(marked["metadata"]["deletionTimestamp"].is_string());
             marked["metadata"]["finalizers"] = json!([]);
             api.ok("PUT", &path, Some(&marked)).await;
         }
         wait_counted(&cluster, &deck, 0).await;
-        create_report(&api, 1000).await.unwrap();
+        once_compacted(async || create_report(&api, 1000).await).await;
         assert_eq!(cluster.client(0).alarms().await.unwrap(), []);
     });
 }
