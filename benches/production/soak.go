@@ -35,7 +35,7 @@ func (r *run) soakFlags(m *member) []string {
 
 func soak(r *run) {
 	f := r.newFaults()
-	p := r.newPersistentPlane()
+	p := r.newRetryingPlane()
 	var exclude []func()
 	for i := range r.members {
 		exclude = append(exclude, p.admit(i))
@@ -152,7 +152,7 @@ func (f *faults) raftIndex() (index uint64) {
 
 // verifyWrites checks that every member has the writes that were acknowledged before this call.
 // It returns the number of objects on the last member.
-func (f *faults) verifyWrites(p *persistentPlane) (live int) {
+func (f *faults) verifyWrites(p *retryingPlane) (live int) {
 	for i, m := range f.members {
 		live = 0
 		for _, s := range p.stores {

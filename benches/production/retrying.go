@@ -19,7 +19,7 @@ const (
 	openRequestsMax = 500
 )
 
-type persistentPlane struct {
+type retryingPlane struct {
 	*controlPlane
 	inventories map[*store]*inventory
 	admitted    []atomic.Pointer[context.Context] // by member; nil while it is down
@@ -31,8 +31,8 @@ type persistentPlane struct {
 	oldUntil  int64 // the events up to this revision have those leases
 }
 
-func (r *run) newPersistentPlane() *persistentPlane {
-	p := &persistentPlane{controlPlane: r.newControlPlane(), inventories: map[*store]*inventory{},
+func (r *run) newRetryingPlane() *retryingPlane {
+	p := &retryingPlane{controlPlane: r.newControlPlane(), inventories: map[*store]*inventory{},
 		admitted: make([]atomic.Pointer[context.Context], len(r.members))}
 	for _, s := range p.stores {
 		p.inventories[s] = newInventory(&s.population)
@@ -40,7 +40,7 @@ func (r *run) newPersistentPlane() *persistentPlane {
 	return p
 }
 
-func (p *persistentPlane) request(due time.Time) {
+func (p *retryingPlane) request(due time.Time) {
 	defer p.open.Add(-1)
 	if p.open.Add(1) > openRequestsMax {
 		p.countDisruption("a request was left out, because %d were open", openRequestsMax)
@@ -85,13 +85,13 @@ func (p *persistentPlane) request(due time.Time) {
 
 // admit gives requests to the API server of member i, until the returned function ends its open calls.
 // They would wait for the dead member until their timeout, and hold up the expiry of events.
-func (p *persistentPlane) admit(i int) (exclude func()) {
+func (p *retryingPlane) admit(i int) (exclude func()) {
 	ctx, cancel := context.WithCancel(p.ctx)
 	p.admitted[i].Store(&ctx)
 	return func() { p.admitted[i].Store(nil); cancel() }
 }
 
-func (p *persistentPlane) soundServer() (context.Context, int) {
+func (p *retryingPlane) soundServer() (context.Context, int) {
 	for {
 		i := rand.IntN(apiServers)
 		if ctx := p.admitted[i].Load(); ctx != nil {
@@ -102,7 +102,7 @@ func (p *persistentPlane) soundServer() (context.Context, int) {
 
 // readAgain follows a repeated write whose compare has failed. Nobody else writes the object, so
 // it has to be as an earlier attempt has left it.
-func (p *persistentPlane) readAgain(ctx context.Context, s *store, server int, b burst) (revision int64, err error) {
+func (p *retryingPlane) readAgain(ctx context.Context, s *store, server int, b burst) (revision int64, err error) {
 	reply, err := s.clients[server].Get(ctx, s.key(b.id))
 	if err != nil {
 		return 0, err
@@ -123,7 +123,7 @@ func (p *persistentPlane) readAgain(ctx context.Context, s *store, server int, b
 
 // expireEvents revokes the leases that existed at its previous call, and makes later events take new ones.
 // With an expiry by time, the check could not tell an expired event from a lost one.
-func (p *persistentPlane) expireEvents(c *clientv3.Client) {
+func (p *retryingPlane) expireEvents(c *clientv3.Client) {
 	p.expiry.Lock()
 	defer p.expiry.Unlock()
 	for _, lease := range p.oldLeases {
