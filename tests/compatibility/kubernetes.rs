@@ -2,6 +2,7 @@
 
 use std::process::Command;
 
+use nix::sys::signal::Signal;
 use pki::Leaf;
 use serde_json::{Value, json};
 
@@ -212,6 +213,15 @@ async fn fill_namespace(api: &ApiServer, namespace: &str) -> Vec<Value> {
     objects_of(api, namespace, 2).await
 }
 
+/// Waits until the garbage collector deletes an object whose owner does not exist.
+async fn wait_for_garbage_collector(api: &ApiServer) {
+    let maps = "/api/v1/namespaces/default/configmaps";
+    let owner = json!({"apiVersion": "v1", "kind": "ConfigMap", "name": "gone", "uid": "gone"});
+    let orphan = json!({"metadata": {"name": "orphan", "ownerReferences": [owner]}});
+    api.ok("POST", maps, Some(&orphan)).await;
+    api.wait_for_status(&format!("{maps}/orphan"), 404).await;
+}
+
 /// Follows the steps of docs/inspect.md, in one revision and in many.
 #[test]
 fn a_deleted_namespace_comes_back_with_its_objects() {
@@ -221,10 +231,8 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
         let options = Options { is_direct: true, ..deck.options() };
         let cluster = Cluster::start(Program::from_env(), 1, options).await;
         let api = ApiServer::start(&cluster, &deck, &["--etcd-compaction-interval=0"]).await;
-        let _controllers = api.start_controllers(
-            &deck,
-            "namespace,garbagecollector,serviceaccount,deployment,replicaset",
-        );
+        let wanted = "namespace,garbagecollector,serviceaccount,deployment,replicaset";
+        let controllers = api.start_controllers(&deck, wanted);
         let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
         let port = cluster.client_ports()[0];
         let flags = [shows(&deck.ca, &files), ctl_timeouts().into()].concat().join(" ");
@@ -250,10 +258,15 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
         let kept = "/api/v1/namespaces/team-b-kept/configmaps/web";
         let changed = json!({"metadata": {"name": "web"}, "data": {"color": "blue"}});
         let changed = api.ok("PUT", kept, Some(&changed)).await;
+        for name in &names[..2] {
+            api.wait_for_status(&format!("/api/v1/namespaces/{name}"), 404).await;
+        }
+        drop(controllers);
+        let controllers = api.start_controllers(&deck, wanted);
+        wait_for_garbage_collector(&api).await;
 
         for (name, before) in names[..2].iter().zip(before) {
             let path = format!("/api/v1/namespaces/{name}");
-            api.wait_for_status(&path, 404).await;
             let step = |words: &str, changes: &[(&str, &str)]| {
                 let line = manual::command("Bring back a Kubernetes namespace", words, changes);
                 line.replace("team-billing", name)
@@ -272,9 +285,12 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
             shell(&step("export", &[("1276", &intact.to_string())]));
             shell(&step("grep", &[]));
             if *name == "team" {
+                // The controllers may replace the pods, so they wait until those are compared.
+                controllers.pause();
                 let report = shell(&step("--atomic", &[]));
                 assert!(report.contains("9 created, 0 updated"), "{report}");
                 assert_eq!(objects_of(&api, name, 2).await, before);
+                controllers.signal(Signal::SIGCONT);
             } else {
                 let in_parts = step("--exclude", &[]) + " --max-request-bytes=4096";
                 wait_for("nothing to write", || async {
@@ -283,17 +299,18 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
                 })
                 .await;
                 shell(&step("import --only-missing", &[]));
-                // The garbage collector may still delete a pod, which then gets a replacement.
-                let owners = NAMESPACED.len() - 1;
-                assert_eq!(objects_of(&api, name, 2).await[..owners], before[..owners]);
             }
+            // A controller may have replaced a pod, but nothing else.
+            let owners = NAMESPACED.len() - 1;
+            assert_eq!(objects_of(&api, name, 2).await[..owners], before[..owners]);
             assert_eq!(api.ok("GET", &path, None).await["status"]["phase"], "Active");
 
             // The controllers take up the restored objects.
             let scale = format!("/apis/apps/v1/namespaces/{name}/deployments/web/scale");
             let three = json!({"metadata": {"name": "web"}, "spec": {"replicas": 3}});
             api.ok("PUT", &scale, Some(&three)).await;
-            objects_of(&api, name, 3).await;
+            let uids = |objects: &[Value]| Vec::from_iter(objects.iter().map(|it| it[0].clone()));
+            assert_eq!(uids(&objects_of(&api, name, 3).await[..owners]), uids(&before[..owners]));
             let key = format!("/registry/deployments/{name}/web");
             let diff = shell(&format!("quorate ctl diff {key} --rev {intact}"));
             assert!(diff.contains("Deployment)\n    ~spec.replicas: 2 -> 3\n"), "{diff}");
