@@ -164,7 +164,8 @@ fn a_stop_leaves_no_received_engine() {
         let mut cluster = pair("redb").await;
         for step in ["snapshotAfterWrite", "snapshotBeforeStep", "raftAfterSaveSnap"] {
             leave_behind(&mut cluster).await;
-            cluster.members[LEARNER].failpoints = format!("{step}=sleep(1000)");
+            // A pause after each of the many writes could outlast the stop's wait for the receiver.
+            cluster.members[LEARNER].failpoints = format!("{step}=1*sleep(1000)");
             let wanted = if step == "snapshotAfterWrite" { ".receiving-" } else { ".received-" };
             let from = cluster.members[LEARNER].log_text().len();
             cluster.run(LEARNER);
