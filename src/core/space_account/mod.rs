@@ -175,10 +175,10 @@ impl SpaceAccount {
 
     /// Begins to lift alarms. A start forgets who has raised an alarm, so one that is active now
     /// counts as the member's own.
-    pub fn serving(&mut self, facts: Facts<'_>) {
+    pub fn serving(&mut self, local: MemberId, alarms: &Alarms) {
         self.lifting = Some(Lifting {
-            recovery: Recovery::new(facts.alarms.has(facts.members.local, Nospace)),
-            alarms_at_start: facts.alarms.clone(),
+            recovery: Recovery::new(alarms.has(local, Nospace)),
+            alarms_at_start: alarms.clone(),
             committed: None,
         });
     }

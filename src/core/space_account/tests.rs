@@ -54,7 +54,7 @@ impl Member {
         let settings =
             Settings { reserve, quota: Quota::OFF, auto_disarm: true, has_engine_files: true };
         let mut account = SpaceAccount::new(settings);
-        world.with_facts(|facts| account.serving(facts));
+        world.with_facts(|facts| account.serving(facts.members.local, facts.alarms));
         Member { account, world }
     }
 

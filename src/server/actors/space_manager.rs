@@ -293,7 +293,7 @@ impl Handler<SpaceEvent> for SpaceManager {
                 self.drop_files(volume, Drops { index_file, reserve_file: !index_file }, ctx);
                 self.judge(ctx);
             }
-            SpaceEvent::Serving => self.decide(|account, facts| account.serving(facts)),
+            SpaceEvent::Serving(alarms) => self.account.serving(self.shared.member_id, &alarms),
         }
     }
 }

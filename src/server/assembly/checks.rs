@@ -21,7 +21,7 @@ use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::task;
-use crate::state::shared::{Shared, SpaceEvent};
+use crate::state::shared::Shared;
 
 /// The parts of a member that its background tasks use.
 #[derive(Clone)]
@@ -45,7 +45,6 @@ pub fn start_checks(config: &Config, checks: &Checks) {
     let (raft, quota) = (actors.raft.clone(), member.limits().quota);
     Monitor::new(shared.clone(), raft, peers.clone(), server_version(), request_timeout, quota)
         .start();
-    shared.tell_space(SpaceEvent::Serving);
     let interval = |time: Duration| (!time.is_zero()).then_some(time);
     if let Some(interval) = interval(config.cluster.downgrade_check_time) {
         let deps = downgrade::Dependencies {

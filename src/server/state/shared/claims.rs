@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use actix::prelude::*;
+use quorate_core::alarm::Alarms;
 use quorate_core::disk_space::Usage;
 use quorate_core::quota::Limit;
 use quorate_core::repair::policy::copy_bytes;
@@ -35,8 +36,8 @@ pub enum SpaceEvent {
     Spent(Index, u64),
     /// A write that cannot be refused needs more space on this volume, or may need it.
     NeedsRoom(Volume),
-    /// The member has begun to serve.
-    Serving,
+    /// The member begins to serve, and has these alarms.
+    Serving(Arc<Alarms>),
 }
 
 /// Disk space that is set aside for a writer, until it drops this.
@@ -81,6 +82,12 @@ impl Shared {
         if let Some(manager) = self.space_manager.get() {
             manager.do_send(event);
         }
+    }
+
+    /// Lets the space manager lift alarms from now on. Call this before clients are served, because
+    /// the alarms that are active now count as the member's own.
+    pub fn begin_lifting_alarms(&self) {
+        self.tell_space(SpaceEvent::Serving(self.published.load().alarms.clone()));
     }
 
     /// Asks for `bytes` of disk space.

@@ -278,6 +278,7 @@ async fn serve(
     if let Some(ledger_keeper) = ledger_keeper {
         ledger_keeper.start(checks.dialer.clone()).await;
     }
+    checks.shared.begin_lifting_alarms();
     assembly::start_checks(&config, &checks);
     is_ready.set(true);
 }
