@@ -179,8 +179,7 @@ fn listening() -> (std::net::TcpListener, String) {
 
 /// An address without a listener.
 fn nobody() -> String {
-    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-    format!("http://{}", listener.local_addr().unwrap())
+    format!("http://{}", crate::kit::ports::free_address())
 }
 
 fn membership(

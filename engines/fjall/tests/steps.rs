@@ -270,13 +270,18 @@ fn a_refused_reclaim_does_not_crowd_the_first_level() {
     let dir = tempfile::tempdir().unwrap();
     let engine = open_full(dir.path());
     let mut history = History::new(9);
+    let tree = &engine.shared.tables[position(Table::Key)].tree;
     for round in 0..4 {
         history.append(&engine, 200, 3300);
         history.delete(&engine, round..=round);
         free_journal(&engine);
+        // The compaction thread can move the first table down only until the next overlaps it.
+        launcher::wait_for("the first table to leave level 0", || {
+            let runs = tree.l0_run_count();
+            (runs as u64 == round).then_some(()).ok_or(format!("{runs} runs"))
+        });
     }
     history.delete(&engine, 4..5);
-    let tree = &engine.shared.tables[position(Table::Key)].tree;
     assert_eq!(tree.l0_run_count(), 3);
     assert_refused(reclaim_with(&engine, MIB));
     assert_eq!(tree.l0_run_count(), 3);

@@ -144,12 +144,18 @@ fn a_temporary_file_needs_its_permit_until_it_is_read() {
 #[test]
 fn a_steady_but_slow_reader_counts_as_slow() {
     let slow_after = Duration::from_millis(250);
+    // The writer asks for the engine's size while its queue is full, so the reader cannot catch up.
+    let (is_full, turns) = std::sync::mpsc::sync_channel(1);
+    let engine_bytes = &|| {
+        is_full.try_send(()).ok();
+        0
+    };
     let read = move |mut db: Database| {
-        while let Ok(Some(_)) = db.read_chunk(1 << 20) {
+        while turns.recv().is_ok() && matches!(db.read_chunk(1 << 20), Ok(Some(_))) {
             thread::sleep(slow_after / 2);
         }
     };
-    let producer = Producer { slow_after, ..producer(&|| None) };
+    let producer = Producer { slow_after, engine_bytes, ..producer(&|| None) };
     let result =
         producer.run(&*engine().view().unwrap(), |db| drop(thread::spawn(move || read(db))));
     assert!(result.unwrap_err().to_string().contains("snapshot in /dev/null/snap"));

@@ -3,7 +3,7 @@
 
 use std::fs;
 
-use super::shipping::write_until_merged;
+use super::shipping::{wait_for_sources_to_go, write_until_merged};
 use super::{OFTEN, Store, after, assert_has, keys, names, start, succeeded, text, write};
 use crate::kit::rig;
 use crate::kit::rig::client::Client;
@@ -104,10 +104,7 @@ fn a_bad_object_of_the_log_is_named_with_the_last_moment_before_it() {
         let store = Store::directory();
         let (cluster, client) = store.member(&[OFTEN]).await;
         write_until_merged(&store, &client).await;
-        let log = store.root().join(super::id(&store.histories()[0])).join("log");
-        crate::kit::process::wait_for("merged segments to go", || {
-            (names(&log).len() < 64).then_some(()).ok_or(format!("{:?}", names(&log)))
-        });
+        wait_for_sources_to_go(&store).await;
         let fixture = Fixture::of(store, cluster).await;
         let (store, client) = (&fixture.store, &fixture.client);
         let (segments, merged) = (store.objects("/log/"), store.objects("/merged/"));

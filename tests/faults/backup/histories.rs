@@ -22,19 +22,24 @@ async fn assert_kept_apart(store: &Store, mut pair: [Cluster; 2]) {
         cluster.wait_ready().await;
     }
     let (clients, mut last) = (pair.each_ref().map(|cluster| cluster.client(0)), 0);
-    for n in 0..20 {
-        let keys = [format!("one/{n}"), format!("other/{n}")];
-        let (one, other) = tokio::join!(clients[0].put(&keys[0], ""), clients[1].put(&keys[1], ""));
-        last = one.unwrap();
-        assert_eq!(other.unwrap(), last);
+    let mut ids = <[String; 2]>::default();
+    // A history may begin after the first writes. The last write makes the two overlap in time.
+    for writes in [0..20, 20..21] {
+        for n in writes {
+            let keys = [format!("one/{n}"), format!("other/{n}")];
+            let (one, other) =
+                tokio::join!(clients[0].put(&keys[0], ""), clients[1].put(&keys[1], ""));
+            last = one.unwrap();
+            assert_eq!(other.unwrap(), last);
+        }
+        ids = wait_for("two complete histories", || async {
+            let mut all = store.histories();
+            all.retain(|it| !it["first"].is_null() && number(&it["last"]["revision"]) == last);
+            let ids: Vec<String> = all.iter().map(|history| id(history).to_owned()).collect();
+            <[String; 2]>::try_from(ids).map_err(|_| format!("{:?}", store.histories()))
+        })
+        .await;
     }
-    let ids = wait_for("two complete histories", || async {
-        let mut all = store.histories();
-        all.retain(|it| !it["first"].is_null() && number(&it["last"]["revision"]) == last);
-        let ids: Vec<String> = all.iter().map(|history| id(history).to_owned()).collect();
-        <[String; 2]>::try_from(ids).map_err(|_| format!("{:?}", store.histories()))
-    })
-    .await;
     let mut shown = ids.each_ref().map(|id| store.show(&["--history", id]));
     shown.sort_by_key(|keys| keys.last().unwrap().key.clone());
     assert_eq!(shown, [keys(&clients[0], 0).await, keys(&clients[1], 0).await]);

@@ -76,8 +76,9 @@ fn a_deleted_config_map_is_back_and_a_running_watcher_keeps_nothing_stale() {
         api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
         let mut informer = Informer::list(&api).await;
         let precious = api.ok("POST", MAPS, Some(&map("precious", "gold"))).await;
-        api.ok("POST", MAPS, Some(&map("changed", "blue"))).await;
-        store.wait_for(1).await;
+        let changed = api.ok("POST", MAPS, Some(&map("changed", "blue"))).await;
+        // A write has the time at which the leader applies it, and a follower may answer earlier.
+        store.wait_for(version(&changed).parse().unwrap()).await;
 
         let before = moment().await;
         api.ok("DELETE", &format!("{MAPS}/precious"), None).await;

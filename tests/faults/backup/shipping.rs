@@ -21,6 +21,18 @@ pub async fn write_until_merged(store: &Store, client: &Client) -> i64 {
     .await
 }
 
+/// Waits until the sources of the first merge are deleted.
+pub async fn wait_for_sources_to_go(store: &Store) {
+    let history = store.root().join(id(&store.histories()[0]));
+    let merged = names(&history.join("merged")).into_iter().find(|it| !it.contains('#')).unwrap();
+    let last = merged.rsplit('-').nth(1).unwrap();
+    wait_for("merged segments to go", || async {
+        let oldest = names(&history.join("log")).remove(0);
+        (oldest.as_str() > last).then_some(()).ok_or(oldest)
+    })
+    .await;
+}
+
 /// Puts keys through any member that takes them.
 async fn put_some(cluster: &Cluster, name: &str) {
     for n in 0..10 {
@@ -166,12 +178,7 @@ fn merged_segments_keep_each_revision() {
             let shown = store.show(&["--revision", &revision.to_string()]);
             assert_eq!(shown, keys(&client, revision).await);
         }
-        let log = store.root().join(id(&store.histories()[0])).join("log");
-        wait_for("merged segments to go", || async {
-            let segments = names(&log).len();
-            (segments < 96).then_some(()).ok_or(format!("{segments} are there"))
-        })
-        .await;
+        wait_for_sources_to_go(&store).await;
         // The next start finds the end behind them.
         cluster.kill(0);
         start(&mut cluster).await;

@@ -94,6 +94,22 @@ pub async fn restart_with(cluster: &mut Cluster, node: Node, value: &[u8]) -> Ve
     before
 }
 
+/// Restarts `damaged` with a wrong value. The others compact while it is down, because a member
+/// that is still hashing has no vote.
+async fn damage_and_compact(cluster: &mut Cluster, damaged: Node) {
+    cluster.terminate(damaged).await;
+    store(cluster, damaged, WRONG);
+    let client = cluster.client(others(damaged)[0]);
+    let revision = client.put("k5", "more").await.unwrap();
+    client.compact(revision).await.unwrap();
+    let finished = format!(r#""scheduled-compact-revision":{revision},"took""#);
+    for node in others(damaged) {
+        cluster.wait_logged(node, 0, &finished).await;
+    }
+    cluster.run(damaged);
+    cluster.wait_serving(damaged).await;
+}
+
 fn corrupt(member_id: u64) -> pb::AlarmMember {
     pb::AlarmMember { member_id, alarm: pb::AlarmType::Corrupt as i32 }
 }
@@ -235,9 +251,7 @@ fn a_changed_value_is_found_by_comparing_compactions() {
 
         let damaged = cluster.follower().await;
         let id = cluster.id(damaged).await;
-        restart_with(&mut cluster, damaged, WRONG).await;
-        let revision = client.put("k5", "more").await.unwrap();
-        client.compact(revision).await.unwrap();
+        damage_and_compact(&mut cluster, damaged).await;
         wait_alarmed(&cluster, id).await;
         all_are_alarmed(&cluster, id).await;
 
@@ -306,9 +320,10 @@ fn a_damaged_leader_blames_itself_and_its_alarm_ends_after_its_removal() {
             let damaged = cluster.follower().await;
             let (id, sound) = (cluster.id(damaged).await, others(damaged)[0]);
             let client = cluster.client(sound);
-            restart_with(&mut cluster, damaged, WRONG).await;
             if compacts {
-                client.compact(client.revision().await.unwrap()).await.unwrap();
+                damage_and_compact(&mut cluster, damaged).await;
+            } else {
+                restart_with(&mut cluster, damaged, WRONG).await;
             }
             wait_alarmed(&cluster, id).await;
             cluster.let_lead(damaged).await;

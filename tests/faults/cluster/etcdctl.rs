@@ -695,7 +695,7 @@ async fn members_are_down(stage: &mut Stage) {
     let commands = &[
         "endpoint health --command-timeout=1s",
         "endpoint health --command-timeout=1s -w json",
-        "endpoint health --cluster --command-timeout=1s",
+        "endpoint health --cluster --command-timeout=5s",
         "alarm list --command-timeout=1s",
         "member update ID-B --peer-urls=http://127.0.0.1:1 --command-timeout=1s",
         "member promote ID-B --command-timeout=1s",

@@ -41,6 +41,8 @@ async fn is_succeeded(cluster: &Cluster, leader: Node, old_term: u64) -> Node {
 /// Lets member 1 of [`with_patient_peers`] lead, and checks that `event` does not depose it.
 async fn keeps_its_leader(cluster: &mut Cluster, event: impl AsyncFnOnce(&mut Cluster)) {
     cluster.let_lead(1).await;
+    // A status has the term of the last applied entry.
+    wait_writable(cluster, &[1]).await;
     let before = term(cluster, 1).await;
     event(cluster).await;
     assert_eq!((cluster.leader().await, term(cluster, 1).await), (1, before));

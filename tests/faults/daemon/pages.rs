@@ -312,7 +312,8 @@ fn is_of_others(name: &str) -> bool {
 fn after_some_traffic_every_metric_is_there_and_a_prometheus_reads_it() {
     needs::require!(Slow);
     let setup = Setup::new(&["--quota-backend-bytes=1000000000"]);
-    let daemon = setup.start();
+    let mut daemon = setup.start();
+    daemon.wait_logged("cluster version is updated");
     runtime().block_on(async {
         let client = daemon.client();
         for n in 0..20 {

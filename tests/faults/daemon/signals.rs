@@ -19,6 +19,10 @@ fn a_signal_drains_and_the_next_start_replays_nothing() {
     let setup = Setup::new(&[]);
     for (n, signal) in [Signal::SIGTERM, Signal::SIGINT].into_iter().enumerate() {
         let mut daemon = setup.start();
+        if n == 0 {
+            // The member proposes this entry once it is ready, and so perhaps while it stops.
+            daemon.wait_logged("cluster version is updated");
+        }
         let n = n as i64;
         runtime().block_on(async {
             let client = daemon.client();

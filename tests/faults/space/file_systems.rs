@@ -141,6 +141,12 @@ fn a_defragmentation_is_refused_at_once_or_disturbs_no_write() {
         // The copy now takes the disk below the reserve.
         disk.resize(355);
         wait_free(155).await;
+        // The gauge of free space is set before the member has judged it.
+        wait_for("room for the copy", async || {
+            let room = metric(&cluster, 0, "quorate_disk_copy_room_bytes").await;
+            if room > 94e6 { Ok(()) } else { Err(format!("{room} bytes")) }
+        })
+        .await;
         defragment().await.unwrap();
         client.put("after", "").await.unwrap();
         assert!(!cluster.members[0].log_text().contains("raising alarm"));

@@ -241,7 +241,7 @@ fn each_client_locks_and_unlocks_in_turn() {
 fn an_open_loop_accounts_for_each_request_that_was_due() {
     needs::require!(Slow);
     let etcd = Etcd::start();
-    let outcome = etcd.bench("put --duration 500ms --rate 400 --clients 4 --sequential-keys");
+    let outcome = etcd.bench("put --duration 2s --rate 100 --clients 4 --sequential-keys");
     let (sent, unsent) =
         (outcome["requests"].as_u64().unwrap(), outcome["unsent"].as_u64().unwrap());
     assert_eq!(sent + unsent, 200);

@@ -14,11 +14,13 @@ fn ask(cluster: &Cluster, member: &str, flags: &[&str]) -> Ctl {
     Ctl::start(cluster, &[&["ok-to-stop", member, BRIEF], flags].concat())
 }
 
-/// Returns the last command that `output` advises for ending the lock early. Earlier ones are about
-/// the locks for which the command has waited.
+/// Returns the command that `output` advises for ending the lock early: its own lock if it has got
+/// one, or else the last for which it has waited.
 pub fn way_out(output: &str) -> &str {
-    let start = output.rfind("lease revoke").expect(output);
-    output[start..].split('`').next().unwrap()
+    // The lines of stdout and stderr have no order among each other.
+    let own = output.lines().rfind(|line| line.starts_with("The lock ends")).unwrap_or(output);
+    let start = own.rfind("lease revoke").expect(output);
+    own[start..].split('`').next().unwrap()
 }
 
 async fn lasts_until_the_member_is_back(program: Option<&Path>) {

@@ -113,6 +113,10 @@ fn the_quota_counts_uncompressed_bytes_and_etcds_alert_comes_first() {
         let client = daemon.client();
         for n in 0..1000 {
             client.put(&format!("k{n}"), object(n)).await?;
+            // The quota sees only what the engine has, and `Hash` waits for a commit.
+            if n % 50 == 49 {
+                client.maintenance.clone().hash(pb::HashRequest {}).await.unwrap();
+            }
         }
         Ok::<(), tonic::Status>(())
     });
