@@ -1,5 +1,5 @@
 import type { JSX } from "preact";
-import { useEffect, useRef } from "preact/hooks";
+import { useLayoutEffect, useRef } from "preact/hooks";
 import { call, setToken } from "../client";
 import { ErrorNotice, Notice } from "../components/states";
 import { useAction } from "../hooks";
@@ -9,7 +9,8 @@ export function LoginView(): JSX.Element {
   const action = useAction();
   const { loginBlocked } = useSession();
   const first = useRef<HTMLInputElement>(null);
-  useEffect(() => {
+  // After the paint, this could take the focus from the password while that is being filled in.
+  useLayoutEffect(() => {
     document.title = "Log in · Quorate";
     editing.value = false;
     first.current?.focus();
