@@ -202,7 +202,12 @@ fn a_time_stands_for_a_revision_where_the_server_knows_it() {
                     || async { (now() > written + 1100).then_some(()).ok_or("not yet".into()) };
                 wait_for("the next second", has_passed).await;
                 user.put(b"k", b"bad").await;
-                inspector.revision_at(written + 1100).await.map_err(|why| why.to_string())?;
+                let found =
+                    inspector.revision_at(written + 1100).await.map_err(|why| why.to_string())?;
+                assert!(revision <= found.latest, "{found:?} for {revision}");
+                if found.revision < revision {
+                    return Err(format!("the sample after {revision} came late: {found:?}"));
+                }
                 Ok((revision, written))
             })
             .await;

@@ -67,8 +67,14 @@ class Rke2(Deployer):
         expect(re.search(rb"consistent_index(?!\0{8})", content), "the copy has no consistent index")
         expect(opened["hashRevision"] > 1 and b"/bootstrap/" in content, "the copy has no bootstrap data")
 
+    def has_a_write(self, node: Node) -> bool:
+        file = copy(self.database(node), OWN / "etcd-tmp.db")
+        return bool(json.loads(library("hashkv", file, "--write-out=json", version=OLDER))["hashRevision"] > 1)
+
     def restart(self, node: Node) -> None:
         expect((node.volume / "member/wal").is_dir(), "without member/wal, the member is taken for new")
+        # Writes reach the file some time after their answer.
+        until("the first write in the file", lambda: self.has_a_write(node))
         # The member runs on during a restart of the service, and not during that of the machine.
         self.read_bootstrap_data(node)
         self.stop(node)

@@ -171,6 +171,7 @@ const cases = {
     const { header } = await kv.put('key').value('one');
     const last = (await kv.put('key').value('two')).header.revision;
     await client.kv.compact({ revision: last });
+    await allHaveApplied();
     const watcher = kv.watch().key('key').startRevision(header.revision).watcher();
     const [error] = await once(watcher, 'error');
     assert.match(error.message, /Watcher canceled/);
@@ -185,6 +186,7 @@ const cases = {
     assert.equal(told.keys.length, 1);
     const kept = await lease.keepaliveOnce();
     assert.deepEqual([kept.ID, kept.TTL], [id, '60']);
+    await allHaveApplied();
     const { leases } = await client.leaseClient.leaseLeases();
     assert.equal(leases.some((listed) => listed.ID === id), true);
     await lease.revoke();
@@ -313,6 +315,7 @@ const cases = {
     await user.addRole(role);
     await client.auth.authEnable();
     try {
+      await allHaveApplied();
       const admin = as('root', 'root-secret');
       await keys(admin).put('a').value('one');
       await keys(admin).put('secret').value('two');
@@ -345,6 +348,21 @@ const cases = {
     assert.equal(await kv.get('a').string(), 'three');
   },
 };
+
+// The library sends each call to a random member, which may lag. A member has applied all earlier changes once it
+// has served a linearizable read, or has refused that because authentication is enabled.
+async function allHaveApplied() {
+  for (const host of hosts) {
+    const member = new Etcd3({ hosts: host });
+    try {
+      await member.get('key').exec();
+    } catch (error) {
+      assert.match(error.message, /user name is empty/);
+    } finally {
+      member.close();
+    }
+  }
+}
 
 // A function that answers so many events of `watcher`, once they are there; there may be no more.
 function collect(watcher) {
