@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use quorate_backup::time;
 
 use super::outage::wait_until;
+use super::shipping::first_merge_is_done;
 use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::{self, wait_for};
@@ -50,9 +51,7 @@ async fn assert_heals(harm: fn(&Path)) {
     let mut history = store.root().join(id(&store.wait_for(1).await));
     wait_for("a merge", || async {
         write(&client, 1).await;
-        let merged = newest_first(&history, "merged").pop().ok_or("there is none")?;
-        let last = merged.to_str().unwrap().rsplit('-').nth(1).unwrap().to_owned();
-        (names(&history.join("log"))[0] > last).then_some(()).ok_or("its sources stay".to_owned())
+        first_merge_is_done(&history)
     })
     .await;
     let kinds = [

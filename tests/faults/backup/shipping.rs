@@ -1,5 +1,6 @@
 //! Tests that members ship a single backup history without gaps, and keep it small.
 
+use std::path::Path;
 use std::time::Duration;
 
 use quorate_proto::etcdserverpb as pb;
@@ -21,16 +22,17 @@ pub async fn write_until_merged(store: &Store, client: &Client) -> i64 {
     .await
 }
 
-/// Waits until the sources of the first merge are deleted.
+/// Fails until `history` has a merged segment, and the sources of the first one are deleted.
+pub fn first_merge_is_done(history: &Path) -> Result<(), String> {
+    let merged = names(&history.join("merged")).into_iter().find(|it| !it.contains('#'));
+    let merged = merged.ok_or("there is no merged segment")?;
+    let (oldest, last) = (&names(&history.join("log"))[0], merged.rsplit('-').nth(1).unwrap());
+    (oldest.as_str() > last).then_some(()).ok_or(format!("{oldest} is still there"))
+}
+
 pub async fn wait_for_sources_to_go(store: &Store) {
     let history = store.root().join(id(&store.histories()[0]));
-    let merged = names(&history.join("merged")).into_iter().find(|it| !it.contains('#')).unwrap();
-    let last = merged.rsplit('-').nth(1).unwrap();
-    wait_for("merged segments to go", || async {
-        let oldest = names(&history.join("log")).remove(0);
-        (oldest.as_str() > last).then_some(()).ok_or(oldest)
-    })
-    .await;
+    wait_for("merged segments to go", || async { first_merge_is_done(&history) }).await;
 }
 
 /// Puts keys through any member that takes them.

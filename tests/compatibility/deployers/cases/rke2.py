@@ -59,22 +59,22 @@ class Rke2(Deployer):
         give(node.volume, self.user)
         return Command(["etcd", f"--config-file={self.volume}/config"], {"FILE_HASH": "0"})
 
-    def read_bootstrap_data(self, node: Node) -> None:
+    def open_copy(self, node: Node) -> tuple[int, bytes]:
+        """The revision and the bytes of a copy of the database."""
         file = copy(self.database(node), OWN / "etcd-tmp.db")
         opened = json.loads(library("hashkv", file, "--write-out=json", version=OLDER))
-        # etcdutl prints no rows, so they are looked for in the bytes. In a page, a value follows its key.
-        content = file.read_bytes()
-        expect(re.search(rb"consistent_index(?!\0{8})", content), "the copy has no consistent index")
-        expect(opened["hashRevision"] > 1 and b"/bootstrap/" in content, "the copy has no bootstrap data")
+        return opened["hashRevision"], file.read_bytes()
 
-    def has_a_write(self, node: Node) -> bool:
-        file = copy(self.database(node), OWN / "etcd-tmp.db")
-        return bool(json.loads(library("hashkv", file, "--write-out=json", version=OLDER))["hashRevision"] > 1)
+    def read_bootstrap_data(self, node: Node) -> None:
+        revision, content = self.open_copy(node)
+        # etcdutl prints no rows, so they are looked for in the bytes. In a page, a value follows its key.
+        expect(re.search(rb"consistent_index(?!\0{8})", content), "the copy has no consistent index")
+        expect(revision > 1 and b"/bootstrap/" in content, "the copy has no bootstrap data")
 
     def restart(self, node: Node) -> None:
         expect((node.volume / "member/wal").is_dir(), "without member/wal, the member is taken for new")
         # Writes reach the file some time after their answer.
-        until("the first write in the file", lambda: self.has_a_write(node))
+        until("the first write in the file", lambda: self.open_copy(node)[0] > 1)
         # The member runs on during a restart of the service, and not during that of the machine.
         self.read_bootstrap_data(node)
         self.stop(node)
