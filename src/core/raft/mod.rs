@@ -31,6 +31,7 @@ pub mod failover;
 mod interface;
 mod log;
 mod node;
+pub mod restart;
 mod validate;
 mod wal_lag;
 

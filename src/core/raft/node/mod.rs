@@ -22,6 +22,7 @@ use super::confchange::{self, ConfChangeError};
 use super::disk_stall::{DiskStallDetector, LeaderAction, Tail, Voter};
 use super::failover::MoveCause;
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
+use super::restart::{self, Origin};
 use super::validate::{self, LocalState, StepError, Verdict};
 use super::{convert, log::Log};
 use crate::repair::progress::Position;
@@ -85,7 +86,8 @@ impl Node {
     ///
     /// The commit index is raised to `applied`, and the term to the last entry's term, because
     /// after a crash the disk may hold either without the matching hard state. No vote was cast in
-    /// such a term, as a vote is never sent before it is persisted.
+    /// such a term, as a vote is never sent before it is persisted. For the same reason, the commit
+    /// index is raised to the [`restart::implied_commit`] of the entries.
     ///
     /// # Errors
     /// [`RaftError`]: the parts of the stored state do not fit together.
@@ -109,7 +111,9 @@ impl Node {
         if hard_state.commit > last.0 {
             return Err(RaftError::CommitBeyondLog { commit: Index(hard_state.commit), last });
         }
-        hard_state.commit = hard_state.commit.max(applied.0);
+        let changes = entries.iter().filter_map(|it| Some((Index(it.index), Origin::of(it)?)));
+        let implied = restart::implied_commit(changes).unwrap_or_default();
+        hard_state.commit = hard_state.commit.max(applied.0).max(implied.0);
         if hard_state.term < last_term {
             hard_state.term = last_term;
             hard_state.vote = 0;
