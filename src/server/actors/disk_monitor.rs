@@ -230,20 +230,26 @@ impl DiskMonitor {
             return;
         }
         // Ignore errors: the snapshotter already reports a directory that cannot be listed.
-        let Ok(Some(index)) = wal::releasing_index(&*self.deps.disk, &self.options.wal_dir) else {
+        let Ok(indexes) = wal::releasing_indexes(&*self.deps.disk, &self.options.wal_dir) else {
             return;
         };
-        let (shared, index) = (&self.deps.shared, Index(index));
-        if shared.published.load().applied < index {
-            let is_idle = shared.apply_lag() == 0 && !self.is_proposing;
-            if is_short && is_idle && self.no_ops < NO_OPS_MAX {
-                self.no_ops += 1;
-                // Advance the applied index with a no-op, because no client write may arrive during
-                // the alarm. This is the entry that `etcdctl alarm list` proposes.
-                self.propose(Command::Alarm(pb::AlarmRequest::default()), ctx);
-            }
-        } else if std::mem::replace(&mut self.requested, index) != index {
+        let shared = &self.deps.shared;
+        let applied = shared.published.load().applied;
+        let (reached, ahead): (Vec<_>, Vec<_>) =
+            indexes.into_iter().map(Index).partition(|index| *index <= applied);
+        // Older segments do not wait for the newest. Under load the applier may always be a segment
+        // behind, and without load the newest segment may stay empty.
+        if let Some(index) = reached.into_iter().max()
+            && std::mem::replace(&mut self.requested, index) != index
+        {
             self.deps.applier.do_send(RecordSnapshot(index));
+        }
+        let is_idle = shared.apply_lag() == 0 && !self.is_proposing;
+        if !ahead.is_empty() && is_short && is_idle && self.no_ops < NO_OPS_MAX {
+            self.no_ops += 1;
+            // Advance the applied index with a no-op, because no client write may arrive during the
+            // alarm. This is the entry that `etcdctl alarm list` proposes.
+            self.propose(Command::Alarm(pb::AlarmRequest::default()), ctx);
         }
     }
 }

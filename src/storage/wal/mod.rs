@@ -577,12 +577,12 @@ pub fn purge(
     Ok(super::remove_until_locked(disk, old.map(|pair| dir.join(pair[0].to_string())))?)
 }
 
-/// Returns the lowest snapshot index that allows removing all segments but the last. `None` if
-/// there is only one segment.
-pub fn releasing_index(disk: &dyn Disk, dir: &Path) -> Result<Option<u64>, WalError> {
+/// Returns, for each segment but the last, the snapshot index from which [`purge`] no longer needs
+/// that segment.
+pub fn releasing_indexes(disk: &dyn Disk, dir: &Path) -> Result<Vec<u64>, WalError> {
     let names = disk.list(dir).map_err(FileError::at("list", dir))?;
     let segments = names.iter().filter_map(|name| SegmentName::parse(name));
-    Ok(segments.skip(1).last().map(|tail| tail.index + 1))
+    Ok(segments.skip(1).map(|next| next.index + 1).collect())
 }
 
 /// Removes the spare segments that an earlier process has preallocated.

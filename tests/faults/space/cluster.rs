@@ -1,6 +1,7 @@
 //! Tests full disks. If one member's disk fills, that member waits and the others continue. If all
 //! disks fill, writes stop instead.
 
+use std::path::Path;
 use std::process::Command;
 use std::time::Instant;
 
@@ -15,6 +16,38 @@ use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, TIMEOUT, wait_for};
 use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
+
+/// Waits until the WAL in the data directory `data` has at most `segments_max` segments.
+async fn wait_for_release(data: &Path, segments_max: usize) {
+    wait_for("the release of the WAL", async || {
+        let files = std::fs::read_dir(data.join("member/wal")).unwrap().flatten();
+        let segments = files.filter(|it| it.path().extension() == Some("wal".as_ref())).count();
+        if segments <= segments_max { Ok(()) } else { Err(format!("{segments} segments")) }
+    })
+    .await;
+}
+
+#[test]
+fn a_low_disk_releases_old_segments_while_the_newest_is_empty() {
+    needs::require!(Slow);
+    rig::run(async {
+        let options = Options::default().with(&["--max-request-bytes=10000000"]);
+        let mut cluster = Cluster::prepare(Program::Quorate, 1, options);
+        let Some(disk) = Tmpfs::mount(&cluster.members[0].data, 260) else { return };
+        cluster.heal();
+        cluster.wait_ready().await;
+        // Each put fills a segment, so the member never sees an entry in the newest one.
+        for _ in 0..4 {
+            cluster.client(0).put("k", vec![b'v'; 8_100_000]).await.unwrap();
+        }
+        // A segment is needed until two entries follow it.
+        wait_for_release(&cluster.members[0].data, 3).await;
+        let log = cluster.members[0].log_text();
+        assert!(!log.contains("short of disk space"), "a short member releases with no-ops: {log}");
+        drop(cluster);
+        drop(disk);
+    });
+}
 
 #[test]
 fn a_member_on_a_full_disk_waits_also_after_a_restart_and_the_others_go_on() {
@@ -78,15 +111,7 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
                 return;
             }
             for member in &cluster.members {
-                wait_for("the release of the WAL", async || {
-                    let files =
-                        std::fs::read_dir(member.data.join("member/wal")).unwrap().flatten();
-                    match files.filter(|it| it.path().extension() == Some("wal".as_ref())).count() {
-                        ..=2 => Ok(()),
-                        segments => Err(format!("{segments} segments")),
-                    }
-                })
-                .await;
+                wait_for_release(&member.data, 2).await;
             }
         };
         let ports = cluster.client_ports();

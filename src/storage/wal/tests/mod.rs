@@ -877,13 +877,13 @@ fn a_wal_that_saves_space_has_small_segments_and_no_spare_one() {
     let mut log = Wal::create_with(disk.clone(), dir, &metadata(), options).unwrap();
     let tail_bytes = |log: &Wal| log.tail().file.size().unwrap();
     log.append(&[entry(1, 1, 10)], Some(&state(1, 1))).unwrap();
-    assert_eq!(releasing_index(&*disk, dir).unwrap(), None);
+    assert!(releasing_indexes(&*disk, dir).unwrap().is_empty());
 
     log.save_space(true).unwrap();
-    assert_eq!((tail_bytes(&log), releasing_index(&*disk, dir).unwrap()), (512, Some(3)));
+    assert_eq!((tail_bytes(&log), releasing_indexes(&*disk, dir).unwrap()), (512, vec![3]));
     assert!(disk.list(dir).unwrap().iter().all(|name| is_part(name)));
     log.append(&[entry(1, 2, 600)], None).unwrap();
-    assert_eq!(releasing_index(&*disk, dir).unwrap(), Some(4));
+    assert_eq!(releasing_indexes(&*disk, dir).unwrap(), [3, 4]);
 
     log.save_space(false).unwrap();
     assert_eq!(tail_bytes(&log), 4096);
