@@ -528,3 +528,7 @@ quorate:
   # Use the defaults for a member that kubeadm, an operator or the like manages (docs/operations/deployers.md).
   # Risk: hold-cluster-version and auto-repair-empty in this file override them.
   under-deployer: false
+
+  # Serve the member list to any client while authentication is on (docs/operations/migration.md).
+  # Risk: with true, whoever reaches the client port learns the names, IDs and URLs of the members.
+  member-list-without-login: false

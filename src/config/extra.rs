@@ -31,6 +31,8 @@ pub struct Extra {
     pub hold_cluster_version: bool,
     /// The file with the limits by prefix, user and address. Empty for none.
     pub limits_file: PathBuf,
+    /// Whether any client may list the members while authentication is on.
+    pub member_list_without_login: bool,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
     /// Whether a deployer for etcd manages the member, which changes some defaults.
@@ -87,6 +89,7 @@ impl Default for Extra {
             force_new_cluster_bump_amount: 0,
             hold_cluster_version: false,
             limits_file: PathBuf::new(),
+            member_list_without_login: false,
             recheck_watches: true,
             under_deployer: false,
             is_called_etcd: false,

@@ -374,6 +374,7 @@ pub const FLAGS: &[Flag] = &[
     flag("limits-file", Group::Own, Key::Same, |c| Slot::Path(&mut c.extra_mut().limits_file), "YAML file with limits on the storage, rates and watches of prefixes, users and addresses. It is read again when it changes. Empty: no limits."),
     flag("recheck-watches", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().recheck_watches), "Send a watch no events once its user may no longer read its keys, and cancel it after 30s; false checks only new watches, as etcd does."),
     flag("under-deployer", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().under_deployer), "Use the defaults for a member that kubeadm, an operator or the like manages: --hold-cluster-version=true and --auto-repair-empty=false. A refused start is logged as fatal only if the data is damaged. It also counts beside --config-file."),
+    flag("member-list-without-login", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().member_list_without_login), "Serve the member list to any client while authentication is on, as older releases of etcd do. It shows the names, IDs and URLs of the members."),
 ];
 
 #[cfg(test)]

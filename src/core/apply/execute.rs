@@ -176,7 +176,7 @@ impl StateMachine {
         values: &ValueReader<'_>,
         request: &pb::RangeRequest,
     ) -> Result<Result<Reply, ApplyError>, Fatal> {
-        Ok(match self.store.now().range(values, request) {
+        Ok(match self.store.now().range_with(Some(&self.leases), values, request) {
             Ok(ranged) => Ok(Reply::Range(pb::RangeResponse {
                 header: self.header(),
                 kvs: ranged.kvs,

@@ -16,6 +16,7 @@ use super::range::{Cutoff, Output, RangeRead, RangeScan, RangeSummary, RowSizes}
 use super::{ReadError, Snapshot, ValueReader, check_readable};
 use crate::admission::Cost;
 use crate::header::header;
+use crate::lease::LeaseTable;
 
 /// A request that only reads.
 #[derive(Clone, Debug)]
@@ -137,18 +138,20 @@ impl QueryScan {
     }
 
     /// Runs one step, and appends the next rows of the response to `rows`. The step exceeds `limit`
-    /// by at most the size of one value. Returns whether the query is complete.
+    /// by at most the size of one value. Returns whether the query is complete. `leases` must be as
+    /// of the same change as `store`.
     ///
     /// The scan cannot be resumed after an error.
     pub fn step(
         &mut self,
         query: &Query,
         store: &Snapshot,
+        leases: &LeaseTable,
         values: &ValueReader<'_>,
         limit: Cost,
         rows: &mut Vec<KeyValueBytes>,
     ) -> Result<bool, ReadError> {
-        self.advance(query, store, values, limit, Output::Rows(rows))
+        self.advance(query, store, leases, values, limit, Output::Rows(rows))
     }
 
     /// Like [`QueryScan::step`], but only adds the rows' sizes to `sizes`. They may come from
@@ -157,24 +160,26 @@ impl QueryScan {
         &mut self,
         query: &Query,
         store: &Snapshot,
+        leases: &LeaseTable,
         values: &ValueReader<'_>,
         limit: Cost,
         sizes: &mut RowSizes,
     ) -> Result<bool, ReadError> {
-        self.advance(query, store, values, limit, Output::Sizes(sizes))
+        self.advance(query, store, leases, values, limit, Output::Sizes(sizes))
     }
 
     fn advance(
         &mut self,
         query: &Query,
         store: &Snapshot,
+        leases: &LeaseTable,
         values: &ValueReader<'_>,
         limit: Cost,
         mut output: Output<'_>,
     ) -> Result<bool, ReadError> {
         let mut meter = Meter::new(limit);
         let is_complete = self.compare(query, store, values, &mut meter)?
-            && self.read(query, store, values, &mut meter, &mut output)?;
+            && self.read(query, store, leases, values, &mut meter, &mut output)?;
         self.cost += meter.spent;
         Ok(is_complete)
     }
@@ -203,6 +208,7 @@ impl QueryScan {
         &mut self,
         query: &Query,
         store: &Snapshot,
+        leases: &LeaseTable,
         values: &ValueReader<'_>,
         meter: &mut Meter,
         output: &mut Output<'_>,
@@ -216,7 +222,8 @@ impl QueryScan {
                 check_readable(asked, self.compacted, revision)?;
             }
             let at = if asked > 0 { asked } else { revision };
-            if !self.range.step(&RangeRead { store, values, request, at, cutoff }, meter, output)? {
+            let read = RangeRead { store, leases: Some(leases), values, request, at, cutoff };
+            if !self.range.step(&read, meter, output)? {
                 return Ok(false);
             }
             ranges.push(std::mem::take(&mut self.range).summary);

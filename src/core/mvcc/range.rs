@@ -12,6 +12,7 @@ use super::encoding::{KeyValueRef, peek};
 use super::key_index::KeyRevision;
 use super::sort::{Rank, Row, TopRows};
 use super::{KeyRange, ReadError, Snapshot, ValueReader};
+use crate::lease::LeaseTable;
 
 /// The result of a range read.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -49,9 +50,20 @@ impl Snapshot {
         values: &ValueReader<'_>,
         request: &RangeRequest,
     ) -> Result<RangeResult, ReadError> {
+        self.range_with(None, values, request)
+    }
+
+    /// Like [`Snapshot::range`]. With the `leases` of this snapshot, a request for keys only reads
+    /// fewer rows.
+    pub fn range_with(
+        &self,
+        leases: Option<&LeaseTable>,
+        values: &ValueReader<'_>,
+        request: &RangeRequest,
+    ) -> Result<RangeResult, ReadError> {
         let at = if request.revision <= 0 { self.revision } else { request.revision };
         self.check_readable(at)?;
-        let read = RangeRead { store: self, values, request, at, cutoff: Cutoff::NONE };
+        let read = RangeRead { store: self, leases, values, request, at, cutoff: Cutoff::NONE };
         let (mut scan, mut kvs) = (RangeScan::default(), Vec::new());
         scan.step(&read, &mut Meter::unlimited(), &mut Output::Rows(&mut kvs))?;
         Ok(RangeResult { kvs, more: scan.summary.more, count: scan.summary.count as i64 })
@@ -111,6 +123,8 @@ const LOOKUP_BYTES: usize = 512;
 /// A range request, with the snapshot and the value reader for its next step.
 pub(super) struct RangeRead<'a, 'e> {
     pub store: &'a Snapshot,
+    /// The leases as of the same change as `store`.
+    pub leases: Option<&'a LeaseTable>,
     pub values: &'a ValueReader<'e>,
     pub request: &'a RangeRequest,
     pub at: i64,
@@ -118,9 +132,18 @@ pub(super) struct RangeRead<'a, 'e> {
 }
 
 impl RangeRead<'_, '_> {
-    /// Whether the rows can be built from the key index alone. As in etcd, they then have no lease.
+    /// Whether the request needs no values, so that rows may be built from the key index.
     fn is_index_only(&self) -> bool {
         self.request.keys_only && self.request.sort_target() != SortTarget::Value
+    }
+
+    /// The lease of a key at the change `found`, or 0 for none. The lease table knows only the
+    /// newest change of each key, so `None` means that the row has to be read.
+    fn known_lease(&self, key: &[u8], found: KeyRevision) -> Option<i64> {
+        let (leases, now) = (self.leases?, self.store.revision);
+        let is_newest = self.at == now
+            || self.store.find(key, now).is_some_and(|newest| newest.modified == found.modified);
+        is_newest.then(|| leases.lease_of(key).map_or(0, |lease| lease.0))
     }
 
     fn is_filtered(&self) -> bool {
@@ -182,9 +205,13 @@ impl RangeRead<'_, '_> {
         meter: &mut Meter,
     ) -> Result<KeyValueBytes, ReadError> {
         let KeyRevision { modified, created: create_revision, version } = found;
-        if self.is_index_only() {
-            let (mod_revision, rest) = (modified.main, KeyValueRef::default());
-            let row = KeyValueRef { key, create_revision, mod_revision, version, ..rest }.encode();
+        if self.is_index_only()
+            && let Some(lease) = self.known_lease(key, found)
+        {
+            let mod_revision = modified.main;
+            let row =
+                KeyValueRef { key, create_revision, mod_revision, version, value: &[], lease };
+            let row = row.encode();
             meter.add_row(row.0.len());
             return Ok(row);
         }

@@ -191,7 +191,7 @@ impl<'a, 'e> Txn<'a, 'e> {
 
     /// Executes a range request inside the transaction. It sees the transaction's earlier writes.
     fn range(&self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, TxnError> {
-        let ranged = self.now().range(self.values, request)?;
+        let ranged = self.now().range_with(Some(self.leases), self.values, request)?;
         Ok(pb::RangeResponse {
             header: header(self.revision()),
             kvs: ranged.kvs,

@@ -150,6 +150,10 @@ impl Access {
         if matches!(place, AuthorizeAt::Nowhere) {
             return Ok(Principal::NOBODY);
         }
+        if matches!(place, AuthorizeAt::Ingress(asked) if self.is_open(asked)) {
+            // A valid credential still names the caller for the limits and the audit log.
+            return Ok(self.known(credentials).unwrap_or(Principal::NOBODY));
+        }
         let principal = self.principal(credentials).await?;
         match place {
             AuthorizeAt::Nowhere | AuthorizeAt::Token | AuthorizeAt::Read => {}
@@ -157,6 +161,11 @@ impl Access {
             AuthorizeAt::Apply => self.permit_known(&principal).await?,
         }
         Ok(principal)
+    }
+
+    /// Whether a setting opens the call to any client, even with a bad token.
+    fn is_open(&self, asked: AccessRequest<'_>) -> bool {
+        matches!(asked, AccessRequest::MemberList) && self.member.limits().member_list_without_login
     }
 
     /// Returns the caller that `credentials` identify. They are not checked while authentication is
@@ -241,7 +250,7 @@ impl Access {
     /// Checks the permission for a call against the newest state of this member.
     pub fn permit(&self, principal: &Principal, asked: AccessRequest<'_>) -> Result<(), Status> {
         let now = self.member.published();
-        if now.auth.enabled() {
+        if now.auth.enabled() && !self.is_open(asked) {
             check(&now, principal, &need(asked)).map_err(status::of)?;
         }
         Ok(())

@@ -273,6 +273,7 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses, volumes: Volume
         fast_keep_alive: config.gates.enabled(Gate::FastLeaseKeepAlive),
         priority_revoke: config.gates.enabled(Gate::PriorityRequest),
         recheck_watches: config.extra().recheck_watches,
+        member_list_without_login: config.extra().member_list_without_login,
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };

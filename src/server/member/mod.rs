@@ -96,6 +96,8 @@ pub struct RequestLimits {
     pub priority_revoke: bool,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
+    /// Whether any client may list the members while authentication is on.
+    pub member_list_without_login: bool,
     /// A unary call that takes longer than this is logged.
     pub warning_unary: Duration,
     /// A local read that takes longer than this is logged and counted.

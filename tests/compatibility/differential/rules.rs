@@ -4,9 +4,12 @@
 use std::collections::BTreeMap;
 use std::sync::Mutex;
 
+use bytes::Bytes;
+use quorate_proto::KeyValue;
 use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
+use quorate_proto::etcdserverpb::response_op::Response as OpReply;
 use quorate_proto::mvccpb::event::EventType;
 use tonic::Code;
 
@@ -70,6 +73,7 @@ const RULES: Rules = &[
         "the services for locks and elections give an invalid token the code Unknown",
         Mend(token_code),
     ),
+    ("a range of keys only has no leases, unless it is sorted by value", Mend(leases_of_keys)),
     ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
     (
         "in a rare race, a watcher sends past events before it is noted that `prev_kv` is wanted",
@@ -163,6 +167,71 @@ fn late_prev_kv(watcher: &Watcher, world: &World, response: &mut pb::WatchRespon
         }
     }
     response.events.iter().any(|event| event.prev_kv.is_some())
+}
+
+fn leases_of_keys(step: &Step, world: &World, answer: &mut Answer) -> bool {
+    let mut leases = Leases { world, put: BTreeMap::new() };
+    match (&step.act, answer) {
+        (Act::Call(Call::Range(request)), Ok(Reply::Range(reply)))
+        | (Act::Call(Call::RangeStream(request)), Ok(Reply::RangeStream(reply))) => {
+            leases.add_to_range(request, reply)
+        }
+        (Act::Call(Call::Txn(request)), Ok(Reply::Txn(reply))) => leases.add_to_txn(request, reply),
+        _ => false,
+    }
+}
+
+/// The lease of each version of a key, by the events that both members have sent.
+struct Leases<'a> {
+    world: &'a World,
+    /// The leases of the keys that the transaction under way has put.
+    put: BTreeMap<Bytes, i64>,
+}
+
+impl Leases<'_> {
+    fn of(&self, pair: &KeyValue) -> i64 {
+        if pair.mod_revision > self.world.revision {
+            return self.put[&pair.key];
+        }
+        let changes = self.world.history.iter().rev().filter(|change| change.key == pair.key);
+        let past = changes.filter_map(|change| change.prev_kv.as_ref().map(kv));
+        let mut versions = self.world.live.get(&pair.key).cloned().into_iter().chain(past);
+        versions.find(|it| it.mod_revision == pair.mod_revision).map_or(0, |it| it.lease)
+    }
+
+    fn add_to_range(&self, request: &pb::RangeRequest, reply: &mut pb::RangeResponse) -> bool {
+        let mut differs = false;
+        if request.keys_only && request.sort_target() != pb::range_request::SortTarget::Value {
+            for row in &mut reply.kvs {
+                let pair = kv(row);
+                let lease = self.of(&pair);
+                differs |= lease != pair.lease;
+                *row = (&KeyValue { lease, ..pair }).into();
+            }
+        }
+        differs
+    }
+
+    fn add_to_txn(&mut self, request: &pb::TxnRequest, reply: &mut pb::TxnResponse) -> bool {
+        let ops = if reply.succeeded { &request.success } else { &request.failure };
+        let mut differs = false;
+        for (op, reply) in ops.iter().zip(&mut reply.responses) {
+            match (&op.request, &mut reply.response) {
+                (Some(Op::RequestRange(request)), Some(OpReply::ResponseRange(reply))) => {
+                    differs |= self.add_to_range(request, reply);
+                }
+                (Some(Op::RequestTxn(request)), Some(OpReply::ResponseTxn(reply))) => {
+                    differs |= self.add_to_txn(request, reply);
+                }
+                (Some(Op::RequestPut(put)), _) => {
+                    let kept = self.world.live.get(&put.key).filter(|_| put.ignore_lease);
+                    self.put.insert(put.key.clone(), kept.map_or(put.lease, |kept| kept.lease));
+                }
+                _ => {}
+            }
+        }
+        differs
+    }
 }
 
 fn alarm_text(_: &Step, _: &World, answer: &mut Answer) -> bool {

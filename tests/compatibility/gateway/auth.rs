@@ -81,3 +81,23 @@ async fn tokens_open_what_their_user_may_and_may_come_with_their_kind() {
         watches_with(&member, ("cookie", &root.replace("Bearer ", "token="))).await;
     }
 }
+
+#[tokio::test]
+async fn a_setting_serves_the_member_list_and_nothing_else_without_a_login() {
+    for (flags, statuses) in [(&[][..], [400, 401]), (&["--member-list-without-login"], [200, 200])]
+    {
+        let member = Member::with_flags(Kind::Memory, flags).await;
+        guarded(&member).await;
+        for (token, status) in [None, Some("nonsense.1")].into_iter().zip(statuses) {
+            for body in [json!({}), json!({"linearizable": true})] {
+                let answer = ask(&member, "/v3/cluster/member/list", token, body).await;
+                assert_eq!(answer.status, status, "{flags:?} {answer:?}");
+                assert_eq!(answer.json()["members"][0]["name"] == "default", status == 200);
+            }
+            for path in ["/v3/maintenance/status", "/v3/lease/leases", "/v3/cluster/member/remove"]
+            {
+                assert_ne!(ask(&member, path, token, json!({})).await.status, 200, "{path}");
+            }
+        }
+    }
+}

@@ -95,7 +95,8 @@ async fn a_single_call_is_one_text_each_way() {
         assert!(matches!(next(&mut socket).await, Message::Close(_)), "{path}");
     }
     let (mut socket, _) = connect(&member, "/v3/nope", &[]).await.unwrap();
-    assert_eq!(text(&mut socket).await, json!({"code": 5, "message": "Not Found"}));
+    let expected = json!({"code": 5, "message": "Not Found", "error": "Not Found"});
+    assert_eq!(text(&mut socket).await, expected);
     let (mut socket, _) = connect(&member, "/v3/kv/range", &[]).await.unwrap();
     socket.send("x".into()).await.unwrap();
     assert_eq!(text(&mut socket).await["code"], 3);

@@ -214,7 +214,10 @@ async fn streams_that_fail_say_so_by_status_or_in_their_last_line() {
         request.body(Full::from(body)).unwrap()
     };
     let late = send(&member, with_deadline("/v3/watch", "1m", "")).await;
-    let expected = r#"{"error":{"code":4,"message":"context deadline exceeded"}}"#;
+    let expected = concat!(
+        r#"{"error":{"code":4,"message":"context deadline exceeded","#,
+        r#""grpc_code":4,"http_code":504,"http_status":"Gateway Timeout"}}"#
+    );
     assert_eq!((late.status, late.body.as_str()), (504, format!("{expected}\n").as_str()));
     assert_eq!(late.header("content-type"), Some("application/json"));
     // After that only the line is left to do so.
@@ -248,7 +251,9 @@ async fn a_member_that_stops_ends_its_streams() {
     assert_eq!(bare(watch.next().await)["result"]["created"], true);
     member.restart().await;
     let last = watch.next().await;
-    assert_eq!(last, json!({"error": {"code": 14, "message": "etcdserver: server stopped"}}));
+    let error = json!({"code": 14, "message": "etcdserver: server stopped", "grpc_code": 14,
+                       "http_code": 503, "http_status": "Service Unavailable"});
+    assert_eq!(last, json!({ "error": error }));
     assert_eq!(watch.line().await, None);
 }
 

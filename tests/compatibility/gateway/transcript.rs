@@ -108,6 +108,14 @@ fn seen(answer: &Answer, own: &[&str]) -> Value {
     json!([answer.status, body])
 }
 
+/// Gives an error of etcd 3.7 the field of older releases, which Quorate sends too.
+fn with_old_field(mut seen: Value) -> Value {
+    if seen[0] != 200 {
+        seen[1]["error"] = seen[1]["message"].clone();
+    }
+    seen
+}
+
 /// Runs the steps against both servers.
 async fn compare(steps: Vec<Step>, ours: &Member, etcd: &Member) -> BTreeSet<&'static str> {
     let mut paths = BTreeSet::new();
@@ -124,7 +132,7 @@ async fn compare(steps: Vec<Step>, ours: &Member, etcd: &Member) -> BTreeSet<&'s
         if let Some(expected) = expected {
             assert_eq!(answer, expected, "{path} {body}");
         }
-        let expectation = seen(&they, own);
+        let expectation = with_old_field(seen(&they, own));
         if answer != expectation {
             wrong.push(format!("{path} {body}\n  ours: {answer}\n  not:  {expectation}"));
         }
@@ -361,7 +369,8 @@ async fn paths_that_are_newer_than_etcd_3_4_answer_as_described() {
 
 async fn newer_paths_answer_as_described(member: &Member) {
     let ask = async |path: &str, body: Value| {
-        seen(&post(member, path, body.to_string()).await, &["hash", "authRevision"])
+        let answer = post(member, path, body.to_string()).await;
+        with_old_field(seen(&answer, &["hash", "authRevision"]))
     };
     let header = json!({"cluster_id": "its own", "member_id": "its own", "revision": "1",
                         "raft_term": "its own"});
@@ -373,11 +382,12 @@ async fn newer_paths_answer_as_described(member: &Member) {
     let refused = "etcdserver: mvcc: required revision is a future revision";
     assert_eq!(
         ask("/v3/maintenance/hashkv", json!({"revision": "9"})).await,
-        json!([400, {"code": 11, "message": refused}])
+        json!([400, {"code": 11, "message": refused, "error": refused}])
     );
+    let refused = "etcdserver: wrong downgrade target version format";
     assert_eq!(
         ask("/v3/maintenance/downgrade", json!({"action": "VALIDATE", "version": "x"})).await,
-        json!([400, {"code": 3, "message": "etcdserver: wrong downgrade target version format"}])
+        json!([400, {"code": 3, "message": refused, "error": refused}])
     );
     assert_eq!(
         ask("/v3/auth/status", json!({})).await,
@@ -389,7 +399,10 @@ async fn newer_paths_answer_as_described(member: &Member) {
 async fn what_is_no_call_is_refused_in_the_words_of_the_newer_gateway() {
     for kind in subjects() {
         let ours = Member::start(kind).await;
-        let refused = |code: u64, text: &str| json!({"code": code, "message": text});
+        let refused = |code: u64, text: &str| match kind {
+            Kind::Etcd => json!({"code": code, "message": text}),
+            _ => json!({"code": code, "message": text, "error": text}),
+        };
         for (path, body, status, expected) in [
             ("/v3/nope", "{}", 404, refused(5, "Not Found")),
             ("/v3/", "{}", 404, refused(5, "Not Found")),

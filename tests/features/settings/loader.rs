@@ -297,6 +297,18 @@ fn direct_io_is_switched_off_by_flag_variable_or_key() {
 }
 
 #[test]
+fn the_member_list_is_opened_by_flag_variable_or_key() {
+    assert!(!flags(&[]).extra().member_list_without_login);
+    for config in [
+        flags(&["--member-list-without-login"]),
+        served(load(&[], &[("QUORATE_MEMBER_LIST_WITHOUT_LOGIN", "true")])).0,
+        served(file("quorate: {member-list-without-login: true}")).0,
+    ] {
+        assert!(config.extra().member_list_without_login);
+    }
+}
+
+#[test]
 fn limits_and_the_check_of_watches_are_set_by_flag_variable_or_key() {
     let of = |config: Config| (config.extra().limits_file.clone(), config.extra().recheck_watches);
     assert_eq!(of(flags(&[])), ("".into(), true));
@@ -557,7 +569,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              leader-priority, apply-ahead-bytes, disk-reserve-bytes, auto-defrag, hold-cluster-version, backup-to, backup-interval, \
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
-             allow-new-cluster, limits-file, recheck-watches, under-deployer)",
+             allow-new-cluster, limits-file, recheck-watches, under-deployer, \
+             member-list-without-login)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

@@ -320,7 +320,8 @@ impl Run {
             let (revision, compacted) = (twin.revision(), twin.compacted);
             let request = Maker { rng: &mut self.rng, revision, compacted }.range();
             let expected = twin.range(&request).map(|r| (r.kvs, r.more, r.count));
-            match (now.range(&values, &request), expected) {
+            let leases = self.rng.one_in(2).then_some(leases);
+            match (now.range_with(leases, &values, &request), expected) {
                 (Ok(ranged), expected) => {
                     assert_eq!(Ok((ranged.kvs, ranged.more, ranged.count)), expected, "{request:?}")
                 }
@@ -366,7 +367,7 @@ impl Run {
             }
             let limit = Cost { keys: 1 + self.rng.below(4), bytes: self.rng.below(300) };
             let before = scan.cost;
-            let stepped = scan.step(query, now, &values, limit, rows);
+            let stepped = scan.step(query, now, &self.rig.machine.leases, &values, limit, rows);
             assert!(scan.cost.keys - before.keys <= limit.keys, "{query:?}");
             assert!(scan.cost.bytes - before.bytes <= limit.bytes + 140, "one row more at most");
             let got = match (stepped, &*query) {
@@ -387,7 +388,10 @@ impl Run {
                 rows.iter().for_each(|row| sizes.add(row.0.len()));
                 scan.rewind();
                 let mut measured = RowSizes::default();
-                while !scan.measure(query, now, &values, limit, &mut measured).unwrap() {}
+                while !scan
+                    .measure(query, now, &self.rig.machine.leases, &values, limit, &mut measured)
+                    .unwrap()
+                {}
                 assert_eq!((&scan.summary, measured), (&summary, sizes), "{query:?}");
             }
             false

@@ -364,26 +364,28 @@ impl Script {
     /// The answer of a read that does not go through the raft log.
     fn read(&self, request: &Command) -> Option<Result<Reply, String>> {
         let now = self.rig.machine.store.now();
-        let values = ValueReader::new(&*self.rig.engine);
+        let (leases, values) = (&self.rig.machine.leases, ValueReader::new(&*self.rig.engine));
         match request {
-            Command::Range(request) => {
-                Some(now.range(&values, request).map_err(|error| error.to_string()).map(|ranged| {
-                    Reply::Range(pb::RangeResponse {
-                        header: Some(pb::ResponseHeader {
-                            revision: now.revision(),
-                            ..Default::default()
-                        }),
-                        kvs: ranged.kvs,
-                        more: ranged.more,
-                        count: ranged.count,
-                    })
-                }))
-            }
+            Command::Range(request) => Some(
+                now.range_with(Some(leases), &values, request)
+                    .map_err(|error| error.to_string())
+                    .map(|ranged| {
+                        Reply::Range(pb::RangeResponse {
+                            header: Some(pb::ResponseHeader {
+                                revision: now.revision(),
+                                ..Default::default()
+                            }),
+                            kvs: ranged.kvs,
+                            more: ranged.more,
+                            count: ranged.count,
+                        })
+                    }),
+            ),
             Command::Txn(request) if validate::is_read_only(request) => {
                 let (query, mut rows) = (Query::Txn(request.clone()), Vec::new());
                 let mut scan = QueryScan::new(now, header(now.revision()));
                 loop {
-                    match scan.step(&query, now, &values, Cost::default(), &mut rows) {
+                    match scan.step(&query, now, leases, &values, Cost::default(), &mut rows) {
                         Ok(false) => {}
                         Ok(true) => return Some(Ok(Reply::Txn(scan.summary.txn_response(rows)))),
                         Err(error) => return Some(Err(error.to_string())),

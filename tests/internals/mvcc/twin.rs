@@ -126,9 +126,6 @@ pub fn range(state: &State, request: &pb::RangeRequest) -> (Vec<KeyValueBytes>, 
     if request.keys_only {
         for kv in &mut rows {
             kv.value.clear();
-            if target != SortTarget::Value {
-                kv.lease = 0;
-            }
         }
     }
     (rows.iter().map(KeyValueBytes::from).collect(), more, count)

@@ -48,19 +48,31 @@ fn http_status(code: Code) -> StatusCode {
     }
 }
 
-/// The JSON form of a gRPC status.
+/// The JSON form of a gRPC status. It has the fields of etcd 3.6 and later, and those of 3.4 and
+/// 3.5, by which older clients recognise an error.
 #[derive(Default)]
 struct ErrorBody {
     code: i32,
     message: String,
+    in_stream: bool,
 }
 
 impl Json for ErrorBody {
     fn fields(&self, out: &mut Object<'_>) {
-        // With no variant names, the code is written as a number.
+        // With no variant names, a code is written as a number.
         out.enumeration("code", &[], self.code);
         if !self.message.is_empty() {
             out.string("message", &self.message);
+        }
+        if self.in_stream {
+            let http = http_status(Code::from_i32(self.code));
+            out.enumeration("grpc_code", &[], self.code);
+            out.enumeration("http_code", &[], http.as_u16().into());
+            if let Some(reason) = http.canonical_reason() {
+                out.string("http_status", reason);
+            }
+        } else if !self.message.is_empty() {
+            out.string("error", &self.message);
         }
     }
 
@@ -76,7 +88,11 @@ impl Json for ErrorBody {
 
 impl From<&Status> for ErrorBody {
     fn from(status: &Status) -> Self {
-        ErrorBody { code: status.code() as i32, message: status.message().to_owned() }
+        ErrorBody {
+            code: status.code() as i32,
+            message: status.message().to_owned(),
+            in_stream: false,
+        }
     }
 }
 
@@ -105,7 +121,7 @@ fn failure(status: &Status, body: Vec<u8>) -> Response {
 
 /// Returns the response for a call that failed or was rejected.
 pub fn refused(status: &Status) -> Response {
-    let mut body = Vec::with_capacity(32 + status.message().len());
+    let mut body = Vec::with_capacity(48 + 2 * status.message().len());
     write(&status.into(), &mut body);
     failure(status, body)
 }
@@ -213,9 +229,9 @@ fn line<T: Json + Message>(message: &T) -> Result<Bytes, Status> {
 
 /// Encodes the error that ends a stream as a line of JSON.
 fn last_line(status: &Status) -> Vec<u8> {
-    let mut line = Vec::with_capacity(48 + status.message().len());
+    let mut line = Vec::with_capacity(128 + status.message().len());
     line.extend_from_slice(b"{\"error\":");
-    write(&status.into(), &mut line);
+    write(&ErrorBody { in_stream: true, ..status.into() }, &mut line);
     line.extend_from_slice(b"}\n");
     line
 }
@@ -275,6 +291,7 @@ mod tests {
         assert_eq!(response.headers()[CONTENT_TYPE], "application/json");
         let mut body = Vec::new();
         write(&(&status).into(), &mut body);
-        assert_eq!(body, br#"{"code":16,"message":"etcdserver: invalid auth token"}"#);
+        let text = r#""etcdserver: invalid auth token""#;
+        assert_eq!(body, format!(r#"{{"code":16,"message":{text},"error":{text}}}"#).as_bytes());
     }
 }

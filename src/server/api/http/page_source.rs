@@ -66,7 +66,8 @@ impl PageSource for HttpMember {
                 ..Default::default()
             };
             // A probe has no user, so the read bypasses authorisation.
-            let read = member.read(|now, values| now.store.range(values, &request));
+            let read = member
+                .read(|now, values| now.store.range_with(Some(&now.leases), values, &request));
             read.map(|_| ()).map_err(|error| status::of(error).message().to_string())
         })
     }

@@ -10,14 +10,14 @@ use engine_api::Engine;
 use quorate_core::admission::{Cost, Flow};
 use quorate_core::mvcc::query::{Query, QueryScan, ROW_OVERHEAD};
 use quorate_core::mvcc::range::RowSizes;
-use quorate_core::mvcc::{ReadError, ReadMode, Snapshot, ValueReader};
+use quorate_core::mvcc::{ReadError, ReadMode, ValueReader};
 use quorate_proto::KeyValueBytes;
 use tonic::Status;
 
 use super::{Reader, permission_for};
 use crate::member::Member;
 use crate::scheduler::Reservation;
-use crate::state::shared::RevisionPin;
+use crate::state::shared::{PublishedState, RevisionPin};
 use crate::status;
 
 pub type Rows = Vec<KeyValueBytes>;
@@ -58,8 +58,8 @@ impl Cursor {
     /// Returns the next rows, and whether the query is complete.
     pub fn read_slice(&mut self, pin: &RevisionPin) -> Result<(Rows, bool), Status> {
         let mut rows = Vec::new();
-        let is_complete = self.step(pin, |scan, query, store, values| {
-            scan.step(query, store, values, Cost::SLICE, &mut rows)
+        let is_complete = self.step(pin, |scan, query, now, values| {
+            scan.step(query, &now.store, &now.leases, values, Cost::SLICE, &mut rows)
         })?;
         Ok((rows, is_complete))
     }
@@ -70,15 +70,15 @@ impl Cursor {
         pin: &RevisionPin,
         sizes: &mut RowSizes,
     ) -> Result<bool, Status> {
-        self.step(pin, |scan, query, store, values| {
-            scan.measure(query, store, values, Cost::SLICE, sizes)
+        self.step(pin, |scan, query, now, values| {
+            scan.measure(query, &now.store, &now.leases, values, Cost::SLICE, sizes)
         })
     }
 
     fn step(
         &mut self,
         pin: &RevisionPin,
-        mut step: impl FnMut(&mut QueryScan, &Query, &Snapshot, &ValueReader<'_>) -> Stepped,
+        mut step: impl FnMut(&mut QueryScan, &Query, &PublishedState, &ValueReader<'_>) -> Stepped,
     ) -> Result<bool, Status> {
         let Cursor { member, query, scan, engine, took, .. } = self;
         let started = Instant::now();
@@ -87,7 +87,7 @@ impl Cursor {
                 return Ok(None);
             }
             let values = values.in_mode(ReadMode::KeepCache);
-            match step(scan, query, &now.store, &values) {
+            match step(scan, query, now, &values) {
                 // A compaction has overridden the pin, so the rows may be incomplete, and a
                 // missing value does not mean corruption.
                 _ if !pin.holds() => Ok(None),

@@ -216,7 +216,8 @@ impl<'c> Reader<'c> {
         let attempt = access.read(principal, credentials, permission_for(query), |now, values| {
             let mut scan = QueryScan::new(&now.store, access.member.header_of(now));
             let mut rows = Vec::new();
-            match scan.step(query, &now.store, &values.in_mode(mode), Cost::SMALL, &mut rows) {
+            let values = values.in_mode(mode);
+            match scan.step(query, &now.store, &now.leases, &values, Cost::SMALL, &mut rows) {
                 Ok(true) => Ok(Attempt::Complete(scan, rows)),
                 Ok(false) => Ok(Attempt::TooLarge),
                 Err(ReadError::NotInMemory) => Ok(Attempt::NeedsEngine),
