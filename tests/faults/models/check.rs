@@ -14,8 +14,8 @@ use stateright::{Checker, Expectation, HasDiscoveries, Model};
 pub fn holds<M>(case: &str, model: M) -> usize
 where
     M: Model + Send + Sync + 'static,
-    M::State: Hash + Debug + PartialEq + Send + Sync,
-    M::Action: Debug + PartialEq,
+    M::State: Clone + Hash + Debug + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq,
 {
     let began = Instant::now();
     let threads = std::thread::available_parallelism().map_or(1, usize::from);
@@ -42,8 +42,8 @@ where
 pub fn fails<M>(case: &str, model: M, property: &'static str) -> Vec<M::Action>
 where
     M: Model + Send + Sync + 'static,
-    M::State: Hash + Debug + PartialEq + Send + Sync,
-    M::Action: Debug + PartialEq,
+    M::State: Clone + Hash + Debug + PartialEq + Send + Sync,
+    M::Action: Clone + Debug + PartialEq,
 {
     // With one thread, the path is the same in each run.
     let until = HasDiscoveries::AnyOf([property].into());
