@@ -100,13 +100,19 @@ impl LineageFile {
     }
 }
 
-fn with_crc(json: &str) -> String {
-    format!("{json}\n{:08x}\n", crc32c::crc32c(json.as_bytes()))
+/// Returns `line`, followed by a line with its checksum.
+pub(crate) fn with_crc(line: &str) -> String {
+    format!("{line}\n{:08x}\n", crc32c::crc32c(line.as_bytes()))
+}
+
+/// Undoes [`with_crc`]. Returns `None` if the bytes are damaged.
+pub(crate) fn without_crc(bytes: &[u8]) -> Option<&str> {
+    let text = str::from_utf8(bytes).ok()?;
+    text.lines().next().filter(|line| with_crc(line) == text)
 }
 
 fn decode(bytes: &[u8]) -> Option<SavedLineage> {
-    let text = str::from_utf8(bytes).ok()?;
-    serde_json::from_str(text.lines().next().filter(|json| with_crc(json) == text)?).ok()
+    serde_json::from_str(without_crc(bytes)?).ok()
 }
 
 #[cfg(test)]

@@ -36,7 +36,7 @@ impl RestoreId {
 
 /// An operator's decision that the cluster continues from one member's copy. A later decision
 /// compares greater.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 pub struct AcceptedRollback {
     /// The term of this copy's last entry. No leader has this term, and every later leader has a
     /// higher one.
@@ -74,6 +74,14 @@ impl Lineage {
     /// damage.
     pub fn has_given_up(self, entry: Position) -> bool {
         self.rollback.is_some_and(|rollback| entry.term < rollback.term)
+    }
+
+    /// Returns the highest of `terms` that a cluster has reached, or 0. They come from a member of
+    /// this lineage. The term of the acceptance does not count, because the operator may still name
+    /// another copy.
+    pub fn reached(self, terms: impl IntoIterator<Item = Term>) -> Term {
+        let accepted = self.rollback.map(|rollback| rollback.term);
+        terms.into_iter().filter(|term| Some(*term) != accepted).max().unwrap_or_default()
     }
 }
 

@@ -7,7 +7,8 @@
 //!   a peer in its member list.
 //! - To replace its engine: such a finding, and a donor in its member list that descends from the
 //!   same restore.
-//! - To replace its WAL too: in addition, a committed barrier entry, or an accepted rollback.
+//! - To replace its WAL too: in addition, a committed barrier entry. Or the operator has named an
+//!   accepted copy on this member, and nothing has ever shown it a later term.
 //! - To fill an empty directory: a peer knows that the member has run before, no peer reports its
 //!   volume as missing, and a barrier entry is committed.
 //! - To stop as the sole founder of a cluster: a peer that dials it lists its URL as a member that
@@ -21,7 +22,9 @@
 //! - To refuse a peer without a lineage as a former member: the peer's member list still has the
 //!   client URLs, which a restore drops.
 
+pub mod accepted;
 pub mod bump;
+pub mod founders;
 pub mod history;
 pub mod lineage;
 pub mod mounts;
@@ -31,7 +34,7 @@ pub mod trust;
 
 use std::fmt;
 
-use crate::types::{ClusterId, MemberId};
+use crate::types::{ClusterId, MemberId, Term};
 use crate::wal::SYNC_MARK;
 
 /// What a member can no longer trust. Repairing a later variant also repairs the earlier ones.
@@ -69,6 +72,8 @@ pub struct Finding {
     /// What is wrong and where, for the operator.
     pub cause: String,
     pub evidence: Evidence,
+    /// A term that the cluster has reached according to the evidence, or 0.
+    pub reached: Term,
 }
 
 /// How the damage was detected. Only the cases that affect the repair or its advice are
@@ -105,7 +110,7 @@ impl Finding {
             DamageKind::Wal if cause.contains(SYNC_MARK) => Evidence::SyncMark,
             DamageKind::Wal => Evidence::Other,
         };
-        Finding { kind, cause: cause.to_owned(), evidence }
+        Finding { kind, cause: cause.to_owned(), evidence, reached: Term(0) }
     }
 
     /// Creates a finding about the WAL.
@@ -146,6 +151,12 @@ impl Finding {
     }
 
     pub fn new(kind: DamageKind, cause: impl fmt::Display) -> Self {
-        Finding { kind, cause: cause.to_string(), evidence: Evidence::Other }
+        Finding { kind, cause: cause.to_string(), evidence: Evidence::Other, reached: Term(0) }
+    }
+
+    /// Adds that the evidence shows the cluster in `term`.
+    #[must_use]
+    pub fn in_term(self, term: Term) -> Self {
+        Finding { reached: self.reached.max(term), ..self }
     }
 }

@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::DamageKind;
-use crate::types::Term;
+use crate::types::{MemberId, Term};
 
 /// What a healthy peer can offer as a donor.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -72,12 +72,20 @@ pub enum Obstacle {
     AllDamaged,
     #[error("the members with a sound WAL are no majority, so committed entries may be lost")]
     NoMajority,
+    #[error(
+        "the cluster has gone on since the copy of member {0} was accepted, so the other members have to elect a leader first"
+    )]
+    GoneOn(MemberId),
+    #[error(
+        "the copy of member {0} was accepted, but not on this member, so the other members have to elect a leader first"
+    )]
+    NotNamed(MemberId),
 }
 
 impl Obstacle {
     /// Whether only an operator can remove this obstacle.
     pub fn is_final(self) -> bool {
-        !matches!(self, Self::Unreachable | Self::NoLeader | Self::Behind)
+        matches!(self, Self::Alone | Self::Unsupported | Self::AllDamaged | Self::NoMajority)
     }
 }
 

@@ -18,7 +18,7 @@ use crate::types::{Index, MemberId, Term};
 const MAGIC: &[u8; 8] = b"qrtwitn\x01";
 
 /// The position of a log entry, ordered by term and then by index.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Position {
     pub term: Term,
     pub index: Index,
@@ -59,7 +59,8 @@ impl Report {
         Err(Finding::rollback(format_args!(
             "member {peer} has recorded that this member applied {}, but the WAL ended at {log_end}",
             self.applied
-        )))
+        ))
+        .in_term(self.applied.term))
     }
 }
 
@@ -117,6 +118,11 @@ impl ProgressLedger {
         };
         self.reports.insert(member, report);
         recorded
+    }
+
+    /// The terms of all entries that the ledger names.
+    pub fn terms(&self) -> impl Iterator<Item = Term> {
+        self.reports.values().map(|report| report.applied.term).chain([self.own.term])
     }
 
     /// Encodes the ledger. The mounts follow the reports, with their own CRC, so that older

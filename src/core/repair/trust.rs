@@ -59,7 +59,7 @@ pub fn is_listed(members: &Membership, own: MemberId, peer: MemberId) -> bool {
 ///
 /// Such a member may really belong to a larger cluster, and have found its directory empty at a
 /// start.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Founding {
     /// The member founded its cluster in an empty directory, and has not been restored or forced
@@ -214,10 +214,12 @@ impl Receiver {
         if self.has_missed_rollback(claim.lineage) && claim.pending_rollback().is_none() {
             return Some(Finding::rollback(format_args!(
                 "member {peer} and a quorum have gone on from another copy, which an operator has accepted"
-            )));
+            ))
+            .in_term(claim.term));
         }
         let report = report.filter(|report| !self.lineage.has_given_up(report.applied))?;
-        report.check(peer, self.log_end).err()
+        let finding = report.check(peer, self.log_end).err()?;
+        Some(finding.in_term(claim.lineage.reached([claim.term])))
     }
 
     /// Whether this log may have committed entries that the rollback in `theirs` has discarded.

@@ -18,15 +18,15 @@
 //! dial from a member that it has forgotten. `lone_founder.rs` handles later dials, and dials with
 //! different IDs.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_config::{Url, url};
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
 use quorate_core::raft::confchange;
+use quorate_core::repair::founders::{Description, Ignored, Newcomer, Objection};
 use quorate_core::repair::lineage::RestoreId;
-use quorate_core::repair::trust::{self, Distrust, Situation};
+use quorate_core::repair::trust::{self, Distrust};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;
 use quorate_storage::initial_log::{FOUNDING_TERM, is_of_restore};
@@ -86,15 +86,7 @@ pub(super) async fn check(
 /// A member of a founded or restored cluster whose log shows no vote and no leader yet.
 #[derive(Clone, Debug)]
 pub struct InitialMember {
-    cluster_id: ClusterId,
-    own: MemberId,
-    /// The members according to the raft log, or according to a peer that has seen a leader.
-    members: Vec<MemberRecord>,
-    is_restored: bool,
-    /// The revision of its store; `None` until the engine is open.
-    revision: Option<i64>,
-    /// The identity of its restore; `None` until the engine is open.
-    restore: Option<RestoreId>,
+    newcomer: Newcomer,
     dials: FounderDials,
     /// Why a peer was not counted towards the quorum in the last round.
     obstacle: Option<String>,
@@ -111,27 +103,28 @@ impl InitialMember {
         if log.hard_state.term != FOUNDING_TERM || log.entries.is_empty() {
             return None;
         }
-        Some(InitialMember {
+        let newcomer = Newcomer {
             cluster_id: ClusterId(log.metadata.cluster_id()),
             own: MemberId(log.metadata.node_id()),
             members: log.entries.iter().map(added).collect::<Option<_>>()?,
             is_restored: is_of_restore(&log.hard_state),
             restore: None,
-            obstacle: None,
             revision: None,
-            dials: FounderDials::default(),
-        })
+        };
+        Some(InitialMember { newcomer, obstacle: None, dials: FounderDials::default() })
     }
 
     /// Sets the revision of the founder's store.
     #[must_use]
-    pub fn with_revision(self, revision: i64) -> Self {
-        InitialMember { revision: Some(revision), ..self }
+    pub fn with_revision(mut self, revision: i64) -> Self {
+        self.newcomer.revision = Some(revision);
+        self
     }
 
     #[must_use]
-    pub fn with_restore(self, restore: Option<RestoreId>) -> Self {
-        InitialMember { restore, ..self }
+    pub fn with_restore(mut self, restore: Option<RestoreId>) -> Self {
+        self.newcomer.restore = restore;
+        self
     }
 
     /// Counts `dials` like responses, because raft also works for a member that can only be
@@ -144,7 +137,7 @@ impl InitialMember {
     /// Queries the peers once. They need not respond.
     pub async fn check(&mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
         // A restored member cannot evaluate responses before it knows its restore ID.
-        if self.is_restored {
+        if self.newcomer.is_restored {
             return Ok(());
         }
         self.ask(&dialer.within(START_TIMEOUT)).await.map(drop)
@@ -186,7 +179,7 @@ impl InitialMember {
         heartbeat: Duration,
     ) -> Result<(), BootstrapError> {
         // After a restore, the operator has left the other members out on purpose.
-        if self.is_restored {
+        if self.newcomer.is_restored {
             return Ok(());
         }
         tokio::time::sleep(3 * heartbeat.max(REDIAL)).await;
@@ -195,14 +188,14 @@ impl InitialMember {
 
     /// Returns the error for the case that `peer` knows of an earlier run of this member.
     fn known_to(&self, peer: MemberId) -> BootstrapError {
-        match self.is_restored {
-            true => BootstrapError::RestoredAlone { own: self.own, peer },
-            false => BootstrapError::AlreadyBootstrapped(self.own),
+        match self.newcomer.is_restored {
+            true => BootstrapError::RestoredAlone { own: self.newcomer.own, peer },
+            false => BootstrapError::AlreadyBootstrapped(self.newcomer.own),
         }
     }
 
     fn peers(&self) -> impl Iterator<Item = &MemberRecord> {
-        self.members.iter().filter(|member| member.id != self.own.0)
+        self.newcomer.members.iter().filter(|member| member.id != self.newcomer.own.0)
     }
 
     /// Queries all peers in parallel. Returns whether a quorum confirms this member.
@@ -217,62 +210,37 @@ impl InitialMember {
         self.judge(answers.into_iter().flatten())
     }
 
-    /// Returns whether `peer`, whose response is `cluster`, starts from the same state as this
-    /// member. Fails if they differ and this member has the wrong state.
-    fn agrees(&self, peer: MemberId, cluster: &RemoteCluster) -> Result<bool, BootstrapError> {
-        let own = self.members.iter().find(|member| member.id == self.own.0);
-        let own_urls = own.map(cluster_info::peer_urls).unwrap_or_default();
-        if has_run(cluster, self.own) || has_run_at(cluster, &own_urls).is_some() {
-            return Err(self.known_to(peer));
-        }
-        match (self.revision, cluster.founding_revision) {
-            // If neither member has run yet, the one with the lower revision is wrong.
-            (Some(ours), Some(theirs)) if ours > theirs && !has_run(cluster, peer) => Ok(false),
-            (Some(ours), Some(theirs)) if ours != theirs => {
-                Err(BootstrapError::OtherBackup { ours, peer, theirs })
-            }
-            (Some(_), _) if !self.is_restored && cluster.restore().is_some() => {
-                Err(BootstrapError::NotRestored(peer))
-            }
-            _ => Ok(true),
-        }
-    }
-
     /// Returns whether this member and the peers that have responded form a quorum.
     fn judge(
         &mut self,
         answers: impl IntoIterator<Item = (u64, RemoteCluster)>,
     ) -> Result<bool, BootstrapError> {
-        let mut heard = BTreeSet::from([self.own.0]);
-        let agrees = |(_, revision): &(&MemberId, &i64)| self.revision == Some(**revision);
-        heard.extend(self.dials.lock().iter().filter(agrees).map(|(peer, _)| peer.0));
-        for (peer, cluster) in answers {
-            if cluster.id != self.cluster_id {
-                continue;
+        let describe = |(peer, cluster): (u64, RemoteCluster)| {
+            let restore = cluster.restore();
+            let RemoteCluster { id: cluster_id, members, founding_revision, .. } = cluster;
+            (MemberId(peer), Description { cluster_id, members, founding_revision, restore })
+        };
+        let share_url = |own: &MemberRecord, other: &MemberRecord| {
+            find_own(std::slice::from_ref(other), &cluster_info::peer_urls(own)).is_some()
+        };
+        let answers = answers.into_iter().map(describe);
+        let tally = self.newcomer.judge(answers, &self.dials.lock(), share_url);
+        let tally = tally.map_err(|objection| self.error(objection))?;
+        self.obstacle = tally.ignored.map(|ignored| match ignored {
+            Ignored::Objection(objection) => self.error(objection).to_string(),
+            Ignored::OtherRestore(peer) => format!("member {peer}: {}", Distrust::OtherRestore),
+        });
+        Ok(tally.is_quorum)
+    }
+
+    fn error(&self, objection: Objection) -> BootstrapError {
+        match objection {
+            Objection::HasRun(peer) => self.known_to(peer),
+            Objection::OtherBackup { ours, peer, theirs } => {
+                BootstrapError::OtherBackup { ours, peer, theirs }
             }
-            let listed = Situation::Running { is_listed: true };
-            let is_trusted = trust::may_stop_or_overwrite(self.restore, cluster.restore(), listed);
-            match self.agrees(MemberId(peer), &cluster) {
-                Ok(true) if is_trusted || cluster.restore().is_none() => {}
-                Ok(true) => {
-                    self.obstacle = Some(format!("member {peer:x}: {}", Distrust::OtherRestore));
-                    continue;
-                }
-                Ok(false) => continue,
-                Err(error) if is_trusted => return Err(error),
-                Err(error) => {
-                    self.obstacle = Some(error.to_string());
-                    continue;
-                }
-            }
-            heard.insert(peer);
-            // The membership may have changed while this member was still absent.
-            if has_run(&cluster, MemberId(peer)) {
-                self.members = cluster.members;
-            }
+            Objection::NotRestored(peer) => BootstrapError::NotRestored(peer),
         }
-        let voters = self.members.iter().filter(|member| !member.is_learner);
-        Ok(voters.clone().filter(|voter| heard.contains(&voter.id)).count() > voters.count() / 2)
     }
 }
 
@@ -304,16 +272,15 @@ mod tests {
 
     fn initial_member() -> InitialMember {
         let RemoteCluster { id, members, .. } = cluster(FIVE, &[]);
-        InitialMember {
+        let newcomer = Newcomer {
             cluster_id: id,
             own: MemberId(1),
             members,
             is_restored: false,
             revision: Some(50),
             restore: None,
-            obstacle: None,
-            dials: FounderDials::default(),
-        }
+        };
+        InitialMember { newcomer, obstacle: None, dials: FounderDials::default() }
     }
 
     #[test]
@@ -349,7 +316,8 @@ mod tests {
     #[test]
     fn only_a_peer_of_the_same_restore_stops_a_restored_member() {
         let judge = |third| {
-            let own = InitialMember { is_restored: true, ..initial_member() };
+            let mut own = initial_member();
+            own.newcomer.is_restored = true;
             own.with_restore(Some(RestoreId(7))).judge([(2, restored(7, &[])), (3, third)])
         };
         assert!(judge(restored(7, &[])).unwrap() && judge(cluster(FIVE, &[])).unwrap());

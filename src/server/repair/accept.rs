@@ -128,13 +128,16 @@ impl StoppedCopy {
         self.prepare_source()?;
         let (marks, file) = (self.dir.marks(), self.dir.lineage_file());
         marks.record(&Finding::rollback("`quorate utl accept-rollback` was interrupted"))?;
+        // The new entry hides the earlier terms, and the operator may yet name an older copy here.
+        let reached = self.dir.reached(&self.dir.survey())?;
+        marks.reached_term().raise(reached)?;
 
         let near = self.dir.newest_snapshot().index();
         let inspected =
             InspectedWal::read(self.dir.disk.clone(), &self.dir.wal_dir, near, wal::newest)?;
         let (mut log, mut old) = inspected.open(WalOptions { prepare_ahead: false, ..options })?;
-        let rollback =
-            AcceptedRollback::new(self.id, old.end().term.max(Term(old.hard_state.term)), unix_ms);
+        let known = old.end().term.max(Term(old.hard_state.term)).max(reached);
+        let rollback = AcceptedRollback::new(self.id, known, unix_ms);
         let changed = drop_removals(&mut old.entries, old.hard_state.commit, self.id)?;
         let mut entries = old.entries.split_off(changed.unwrap_or(old.entries.len()));
         let (term, index) = (rollback.term.0, old.last_index + 1);

@@ -7,12 +7,13 @@ use futures_util::future::join_all;
 use quorate_config::{Config, Url};
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::Finding;
-use quorate_core::repair::lineage::{AcceptedRollback, Claim, Lineage};
+use quorate_core::repair::accepted::DamagedMember;
+use quorate_core::repair::lineage::Lineage;
 use quorate_core::repair::mounts::{Directory, Mounts};
 use quorate_core::repair::policy::{self, Health, Need, Obstacle, Offer, Peer};
 use quorate_core::repair::progress::Position;
 use quorate_core::repair::trust::{self, Receiver, Situation};
-use quorate_core::types::{ClusterId, MemberId};
+use quorate_core::types::{ClusterId, MemberId, Term};
 use quorate_storage::initial_log::FOUNDING_TERM;
 use quorate_storage::lineage_file::SavedLineage;
 use quorate_storage::repair::Survey;
@@ -35,6 +36,7 @@ pub(super) struct Cluster<'a> {
     /// The information read from the member's own files.
     pub(super) survey: Survey,
     saved: SavedLineage,
+    reached: Term,
     /// The latest response from each peer URL.
     pub(super) states: BTreeMap<Url, PeerState>,
 }
@@ -45,6 +47,7 @@ impl<'a> Cluster<'a> {
         finding: &Finding,
         mut survey: Survey,
         saved: SavedLineage,
+        reached: Term,
     ) -> Self {
         // Release 0.4.0 marks a lone founder that has its old IDs as rolled back, so that case is
         // treated as an empty directory too.
@@ -83,6 +86,7 @@ impl<'a> Cluster<'a> {
             members,
             survey,
             saved,
+            reached: reached.max(finding.reached),
             states: BTreeMap::new(),
         }
     }
@@ -135,6 +139,8 @@ impl<'a> Cluster<'a> {
                 (url, if is_foreign { PeerState::only(Health::Unsupported) } else { state })
             })
             .collect();
+        let shown = self.states.values().map(|state| state.answer().reached());
+        self.reached = shown.fold(self.reached, Term::max);
 
         let has_removed =
             |state: &PeerState| self.recorded.is_some_and(|own| state.removed.contains(&own.0));
@@ -212,25 +218,9 @@ impl<'a> Cluster<'a> {
         self.saved.awaits
     }
 
-    /// Returns the accepted rollback whose copy can repair `finding` without a barrier, if any.
-    ///
-    /// A barrier makes up for lost votes and acknowledgements. By accepting a copy, the operator
-    /// has given up all votes and acknowledgements from before the acceptance. So no barrier is
-    /// needed unless something shows that the cluster has made progress since.
-    fn accepted_copy(&self, finding: &Finding) -> Option<AcceptedRollback> {
-        let is_named = |it: &AcceptedRollback| {
-            self.awaits().map_or(finding.is_rollback(), |id| id == it.source)
-        };
-        let pending = self.states.values().filter_map(|state| state.claim.pending_rollback());
-        let accepted = pending.filter(is_named).max()?;
-        let has_gone_on =
-            |state: &PeerState| state.has_leader() || state.claim.term > accepted.term;
-        // The operator may have accepted this member's copy first, and then another member's.
-        let abandoned = self.awaits().and(self.saved.lineage.rollback).map(|own| own.term);
-        let last_term = self.survey.last_term;
-        ((last_term <= accepted.term || Some(last_term) == abandoned)
-            && !self.states.values().any(has_gone_on))
-        .then_some(accepted)
+    /// The highest term that this member's files, or any answer so far, have shown.
+    pub(super) fn reached(&self) -> Term {
+        self.reached
     }
 
     /// Returns the kind of copy to request in order to meet `need`, and the peers that can provide
@@ -240,20 +230,16 @@ impl<'a> Cluster<'a> {
         finding: &Finding,
         need: Need,
     ) -> Result<(Need, Vec<(Url, Offer)>), Obstacle> {
-        let accepted = self.accepted_copy(finding).filter(|_| need == Need::Barrier);
-        let need = accepted.map_or(need, |accepted| Need::Accepted(accepted.term));
-        let has_copy = |Claim { lineage, term }| match need {
-            // A copy from the other side of an accepted rollback would splice two different logs
-            // together.
-            Need::AtLeast(_) => {
-                let is_behind = |ours: AcceptedRollback| term < ours.term;
-                let is_ahead = |theirs: AcceptedRollback| self.survey.last_term < theirs.term;
-                !self.saved.lineage.rollback.is_some_and(is_behind)
-                    && !lineage.rollback.is_some_and(is_ahead)
-            }
-            Need::Barrier => true,
-            Need::Accepted(end) => lineage.rollback == accepted && term == end,
+        let own = DamagedMember {
+            lineage: self.saved.lineage,
+            awaits: self.awaits(),
+            last_term: self.survey.last_term,
+            reached: self.reached,
         };
+        let answers: Vec<_> = self.states.values().map(PeerState::answer).collect();
+        let accepted = own.accepted_copy(&answers).filter(|_| need == Need::Barrier);
+        let need = accepted.map_or(need, |accepted| Need::Accepted(accepted.term));
+        let has_copy = |claim| own.can_use(need, accepted, claim);
         let answer = |member: &MemberRecord| {
             let answers =
                 peer_urls(member).into_iter().filter_map(|url| self.states.get_key_value(&url));
@@ -272,10 +258,10 @@ impl<'a> Cluster<'a> {
             // The member with the accepted copy may start last.
             let may_come = (finding.is_rollback() || self.awaits().is_some())
                 && peers.iter().any(|peer| peer.health == Health::Unknown);
-            if obstacle == Obstacle::NoMajority && may_come {
-                Obstacle::Unreachable
-            } else {
-                obstacle
+            match (obstacle, own.obstacle(&answers)) {
+                (Obstacle::NoLeader | Obstacle::NoMajority, Some(reason)) => reason,
+                (Obstacle::NoMajority, None) if may_come => Obstacle::Unreachable,
+                _ => obstacle,
             }
         })?;
         let with_url =

@@ -59,9 +59,14 @@
 //!
 //! The accepted copy ends with an empty, committed entry whose term is the Unix time in
 //! microseconds. That term exceeds the terms of all other copies, which therefore need not be
-//! known. The other members take the copy without a barrier, because no quorum exists yet, and the
-//! operator has given up their votes and acknowledgements. A barrier is needed again once a peer
-//! has a leader or a later entry, or the member's own WAL has a later entry.
+//! known. A member on which the operator has named that copy takes it without a barrier, because no
+//! quorum exists yet, and the operator has given up its earlier votes and acknowledgements.
+//!
+//! The operator has not given up later ones, and the source may not know that there are any: the
+//! others can go on while it is down. So a member needs a barrier again once anything has shown it a
+//! later term: a peer's claim, leader or ledger, or its own WAL or ledger. It stores that term, since
+//! the peer may stop and the member restart. Only a new acceptance, with a higher term, outranks it.
+//! `tests/faults/models/rollback` is a model of these rules.
 
 pub mod accept;
 mod cluster;
@@ -91,7 +96,9 @@ use quorate_config::{Config, Url};
 use quorate_core::repair::policy::{Health, Need, Offer};
 use quorate_core::repair::progress::Position;
 use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::types::Term;
 use quorate_core::v2::Timestamp;
+use quorate_storage::FileError;
 use quorate_storage::disk::{Disk, SharedDisk};
 use quorate_storage::install::Installer;
 use quorate_storage::repair::{DamagedDir, ReceivedCopy, ReplaceError, history};
@@ -189,9 +196,11 @@ impl Repair {
         report(&finding);
         Metrics::global().repairing.set(1.0);
         let survey = self.with_dir(DamagedDir::survey).await;
-        let saved = self.with_dir(|dir| dir.lineage_file().read()).await;
-        let mut cluster =
-            Cluster::new(&self.deps.config, &finding, survey, saved.clone().unwrap_or_default());
+        let wal = survey.clone();
+        let read = move |dir: &DamagedDir| Ok((dir.lineage_file().read()?, dir.reached(&wal)?));
+        let saved: Result<_, FileError> = self.with_dir(read).await;
+        let (lineage, reached) = saved.clone().unwrap_or_default();
+        let mut cluster = Cluster::new(&self.deps.config, &finding, survey, lineage, reached);
         let outcome = match saved {
             Ok(_) => self.repair(&mut finding, &mut cluster).await,
             Err(error) => Err(Refusal::Disk(error.into())),
@@ -334,7 +343,7 @@ impl Repair {
         log_end: Option<Position>,
         cluster: &mut Cluster<'_>,
     ) -> Result<Next, Refusal> {
-        let log = Seldom::every(LOG_EVERY);
+        let (log, write_errors) = (Seldom::every(LOG_EVERY), Seldom::every(LOG_EVERY));
         let mut final_since = None;
         loop {
             let dialers = self.port.lock().dialers.clone();
@@ -352,6 +361,10 @@ impl Repair {
             }
             if let Some(dir) = self.unmounted_dir(cluster).await {
                 match self.wait_for_mount(&dir).await {}
+            }
+            // An empty directory awaits no copy, and may be a mount point.
+            if need == Need::Barrier && !cluster.survey.is_empty {
+                self.save_reached(cluster.reached(), &write_errors).await;
             }
             match cluster.donors(finding, need) {
                 Ok((wanted, donors)) => return Ok(Next::Fetch(wanted, donors)),
@@ -371,6 +384,17 @@ impl Repair {
                 }
             }
             tokio::time::sleep(POLL).await;
+        }
+    }
+
+    /// Stores a term that the cluster has reached. A failure does not end the repair, which may yet
+    /// free disk space, and an exit would forget the term too.
+    async fn save_reached(&self, term: Term, errors: &Seldom) {
+        if let Err(error) = self.with_dir(move |dir| dir.marks().reached_term().raise(term)).await
+            && errors.is_due()
+        {
+            let hint = "repair the disk; until then, do not restart this member";
+            tracing::warn!(%error, hint, "failed to save the term that the cluster has reached");
         }
     }
 

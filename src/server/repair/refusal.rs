@@ -101,6 +101,16 @@ impl Remedies<'_> {
                     "Start the other members. If a majority is lost for good, {force}. If all are lost, {restore}"
                 )
             }
+            // One of the other members may have writes that the accepted copy lacks. So the command
+            // must not be run on this member alone.
+            Refusal::Peers(Obstacle::GoneOn(_) | Obstacle::NotNamed(_)) => {
+                return format!(
+                    "Start the other members. If they cannot elect a leader, choose a copy anew, which gives up the \
+                     writes that it lacks: stop all members, check their clocks, and run {} here, and likewise on \
+                     every other member, also on the one that you name",
+                    self.accept_rollback()
+                );
+            }
         };
         let mark = self.dir.marks().path(finding.kind);
         let remedy = self.for_copies(finding) + &remedy;
@@ -146,11 +156,18 @@ impl Remedies<'_> {
                 path(&self.dir.marks().path(finding.kind))
             )
         });
+        format!(
+            "{}If all members were put back to copies, such as VM snapshots, stop them all, and run {} here, and \
+             likewise on the others. Otherwise: ",
+            restored.unwrap_or_default(),
+            self.accept_rollback()
+        )
+    }
+
+    fn accept_rollback(&self) -> String {
         let wal = self.own_wal_dir().map(|dir| format!(" --wal-dir {}", path(dir)));
         format!(
-            "{}If all members were put back to copies, such as VM snapshots, stop them all, and run \
-             `quorate utl accept-rollback {}{} --force-new-cluster-bump-amount={ADVISED_AMOUNT}` here, and likewise on the others. Otherwise: ",
-            restored.unwrap_or_default(),
+            "`quorate utl accept-rollback {}{} --force-new-cluster-bump-amount={ADVISED_AMOUNT}`",
             path(&self.dir.data_dir),
             wal.unwrap_or_default()
         )

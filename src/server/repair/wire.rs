@@ -8,9 +8,11 @@ use http::{HeaderMap, Method, Request, StatusCode, header};
 use http_body_util::Full;
 use quorate_config::Url;
 use quorate_core::cluster::membership::MemberRecord;
+use quorate_core::repair::accepted::Answer;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::mounts::Mounts;
 use quorate_core::repair::policy::Health;
+use quorate_core::repair::progress::Report;
 use quorate_core::types::MemberId;
 use quorate_telemetry::logging::with_causes;
 use serde::{Deserialize, Serialize};
@@ -75,8 +77,14 @@ impl PeerState {
         }
     }
 
-    pub fn has_leader(&self) -> bool {
-        matches!(self.health, Health::Sound(offer) if offer.has_leader)
+    /// What this state shows about an accepted rollback.
+    pub fn answer(&self) -> Answer {
+        let reports = self.reports.iter().filter_map(|(_, report)| report.parse::<Report>().ok());
+        Answer {
+            claim: self.claim,
+            has_leader: matches!(self.health, Health::Sound(offer) if offer.has_leader),
+            reported: reports.map(|report| report.applied.term).max().unwrap_or_default(),
+        }
     }
 
     /// Fetches the state of the member at `url`.

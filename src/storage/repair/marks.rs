@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_core::repair::{DamageKind, Finding};
 
-use super::{exists, remove, sync_parent, write_durably};
+use super::{ReachedTerm, exists, remove, sync_parent, write_durably};
 use crate::FileError;
 use crate::disk::{SharedDisk, read_file};
 
@@ -25,8 +25,18 @@ impl Marks {
         self.dir.join(format!("damaged.{}", kind.name()))
     }
 
-    /// Durably writes the marker file for `finding`.
+    /// The term is in a file of its own, because a mark may be replaced by one with another cause.
+    pub fn reached_term(&self) -> ReachedTerm {
+        ReachedTerm::new(self.disk.clone(), &self.dir)
+    }
+
+    /// Durably writes the marker file for `finding`, and the term that it shows.
     pub fn record(&self, finding: &Finding) -> Result<(), FileError> {
+        self.write(finding)?;
+        self.reached_term().raise(finding.reached)
+    }
+
+    fn write(&self, finding: &Finding) -> Result<(), FileError> {
         crate::create_dir_durably(&*self.disk, &self.dir)?;
         let (path, text) = (self.path(finding.kind), format!("{finding}\n"));
         // Write a rollback's marker atomically, so that a crash cannot leave the file empty. Only

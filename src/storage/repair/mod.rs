@@ -2,6 +2,7 @@
 //! a damaged directory, and replaces the directory's data with a peer's copy.
 
 mod marks;
+mod reached_term;
 mod replace;
 mod survey;
 #[cfg(test)]
@@ -15,6 +16,7 @@ use quorate_core::repair::history::History;
 use quorate_core::repair::{DamageKind, Evidence, Finding};
 
 pub use self::marks::Marks;
+pub use self::reached_term::ReachedTerm;
 pub use self::replace::{DAMAGED, ReceivedCopy, ReplaceError};
 pub use self::survey::Survey;
 use crate::disk::{Disk, SharedDisk, read_file};

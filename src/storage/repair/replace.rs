@@ -15,6 +15,7 @@ use quorate_proto::{raftpb, walpb};
 use super::{DamagedDir, Marks, exists, history, history_path, remove, sync_parent, write_durably};
 use crate::index_file::IndexFile;
 use crate::install::InstallError;
+use crate::lineage_file::SavedLineage;
 use crate::snap_dir::SnapError;
 use crate::times_file::TimesFile;
 use crate::wal::{self, InspectedWal, Wal, WalError, WalOptions};
@@ -141,7 +142,9 @@ impl DamagedDir {
         // Loading sets aside a ledger that does not match the new WAL. Otherwise the next start
         // could mistake the new WAL for a rollback.
         self.ledger_file().load(log_end)?;
-        file.write(&lineage.into())
+        // After a crash before the mark is cleared, the member has to take the accepted copy again.
+        // Its next start ends the wait.
+        file.write(&SavedLineage { awaits: file.read()?.awaits, ..lineage.into() })
     }
 
     /// Moves aside the snapshots of an abandoned log that sort after `newest`. Otherwise a purge

@@ -34,6 +34,8 @@ pub struct Survey {
     pub is_empty: bool,
     /// The highest term of an entry or a snapshot.
     pub last_term: Term,
+    /// The term of the last hard state, in which the member may have voted.
+    pub vote_term: Term,
 }
 
 impl Survey {
@@ -126,6 +128,7 @@ impl DamagedDir {
             has_whole_wal: log.is_ok() && !is_blank,
             is_empty: is_blank && !self.has_kept_wal(),
             last_term: Term(last_term),
+            vote_term: Term(state.term),
         }
     }
 }

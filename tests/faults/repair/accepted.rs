@@ -80,8 +80,14 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
         assert!(ends[A] < ends[B] && ends[B] < ends[C], "{ends:?}");
         assert!(files(&cluster.members[A].data) == before, "a refusal has changed a file");
 
-        // A has a mark, and C is forgotten.
+        // A mark does not let A take a copy that the operator has not named on it.
         accept(&cluster, B, B).unwrap();
+        cluster.run(B);
+        cluster.run_until(A, "was accepted, but not on this member").await;
+        [A, B].into_iter().for_each(|node| cluster.kill(node));
+
+        // C is forgotten.
+        [A, B].into_iter().for_each(|node| accept(&cluster, node, B).unwrap());
         cluster.heal();
         continues_from(&cluster, B).await;
         assert!(!suspects_hardware(&cluster));
@@ -150,6 +156,80 @@ fn the_operator_can_name_another_copy_until_a_member_starts() {
         all_agree(&cluster).await;
         cluster.run(C);
         continues_from(&cluster, B).await;
+    });
+}
+
+/// Accepts the copy of C, lets A and B go on without C's knowledge, and puts B back once more. B
+/// learns of that from A, and then only C runs beside it.
+async fn put_back_again() -> Cluster {
+    let mut cluster = filled(3, direct("redb")).await;
+    for node in [A, B, C] {
+        cluster.wait_synced(node).await;
+        cluster.kill(node);
+    }
+    faults::keep_copy(&cluster.members[B]);
+    [A, B, C].into_iter().for_each(|node| accept(&cluster, node, C).unwrap());
+    // B takes the copy, but cannot vote, so that C never sees a leader.
+    cluster.members[B].failpoints = "raftBeforeSave=pause".into();
+    cluster.run(C);
+    cluster.run_until(B, REPAIRED).await;
+    [B, C].into_iter().for_each(|node| cluster.kill(node));
+    cluster.members[B].failpoints.clear();
+    [A, B].into_iter().for_each(|node| cluster.run(node));
+    put(&cluster, A, "new").await;
+
+    cluster.kill(B);
+    faults::roll_back(&cluster.members[B]);
+    cluster.run_until(B, WAITING).await;
+    [A, B].into_iter().for_each(|node| cluster.kill(node));
+    b_refuses_the_copy_of_c(&mut cluster).await;
+    cluster
+}
+
+/// Starts B and C, and waits until B says why it does not take the copy that C offers.
+async fn b_refuses_the_copy_of_c(cluster: &mut Cluster) {
+    cluster.run_until(C, "serving peer traffic").await;
+    let from = cluster.members[B].log_text().len();
+    cluster.run(B);
+    let log = wait_for("the decision of B", || async {
+        let log = cluster.members[B].log_text().split_off(from);
+        let has_decided = log.contains(REPAIRED) || log.contains("the cluster has gone on since");
+        has_decided.then_some(log).ok_or("B has not seen the copy".to_owned())
+    })
+    .await;
+    assert!(!log.contains(REPAIRED), "B has taken a copy without a barrier");
+    assert!(log.contains("Start the other members") && log.contains("on every other member"));
+}
+
+#[test]
+fn a_second_rollback_waits_for_a_barrier_and_loses_no_write() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = put_back_again().await;
+        // The command on B alone does not make it forget what A has shown.
+        [B, C].into_iter().for_each(|node| cluster.kill(node));
+        accept(&cluster, B, C).unwrap();
+        b_refuses_the_copy_of_c(&mut cluster).await;
+
+        cluster.run(A);
+        all_agree(&cluster).await;
+        for node in [A, B, C] {
+            assert!(has(&cluster, node, "new").await, "member {node} has lost the write");
+        }
+    });
+}
+
+#[test]
+fn a_new_acceptance_ends_the_wait_of_a_second_rollback() {
+    needs::require!(Slow);
+    rig::run(async {
+        // A is lost for good.
+        let mut cluster = put_back_again().await;
+        [B, C].into_iter().for_each(|node| cluster.kill(node));
+        [B, C].into_iter().for_each(|node| accept(&cluster, node, C).unwrap());
+        [B, C].into_iter().for_each(|node| cluster.run(node));
+        all_agree(&cluster).await;
+        assert!(!has(&cluster, B, "new").await);
     });
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use quorate_core::raft::{MSG_PROP, MSG_SNAP};
 use quorate_core::repair::Finding;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;
 use quorate_telemetry::logging::rate_limit::Seldom;
 
@@ -18,11 +18,11 @@ impl RaftActor {
     /// Feeds a peer's message to the node. If a trusted peer's message proves that this member has
     /// lost WAL entries, stops the member and returns false.
     pub(super) fn step(&mut self, message: raftpb::Message) -> bool {
-        let from = MemberId(message.from);
+        let (from, term) = (MemberId(message.from), Term(message.term));
         match self.node.step(message) {
             Ok(()) => {}
             Err(error) if error.proves_loss() && self.deps.shared.trusts(from) => {
-                self.deps.exit.damaged(Finding::rollback(error));
+                self.deps.exit.damaged(Finding::rollback(error).in_term(term));
                 return false;
             }
             Err(error) if error.proves_loss() => {

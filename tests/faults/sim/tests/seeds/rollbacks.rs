@@ -151,9 +151,9 @@ fn a_second_rollback_to_the_same_copy_outranks_the_first() {
 }
 
 /// Lets B and C go on from the copy of A, which does not learn of that. Stops all, and returns an
-/// image of C from before.
-async fn go_on_without_a(operator: &Operator) -> Image {
-    put_back(operator).await;
+/// image of C from before the command, and one from after it.
+async fn go_on_without_a(operator: &Operator) -> [Image; 2] {
+    let [_, _, unmarked] = put_back(operator).await;
     operator.accept(A).await;
     operator.give_way([B, C], A).await;
     let (awaiting, id) = (operator.take_image(C), operator.machine(A).id.unwrap());
@@ -165,7 +165,7 @@ async fn go_on_without_a(operator: &Operator) -> Image {
     operator.put(B, 3).await;
     operator.world.network.release(id);
     operator.stop([B, C]);
-    awaiting
+    [unmarked, awaiting]
 }
 
 async fn check_that_c_waits(operator: &Operator) {
@@ -179,7 +179,8 @@ async fn check_that_c_waits(operator: &Operator) {
 #[test]
 fn a_copy_needs_a_barrier_once_a_peer_has_gone_on() {
     operate_three(async |operator: &Operator| {
-        operator.put_back(C, &go_on_without_a(operator).await);
+        let [_, awaiting] = go_on_without_a(operator).await;
+        operator.put_back(C, &awaiting);
         operator.world.network.cut(B, A);
         operator.start([B]);
         sleep(A_WHILE / 4).await;
@@ -188,9 +189,60 @@ fn a_copy_needs_a_barrier_once_a_peer_has_gone_on() {
 }
 
 #[test]
+fn a_second_rollback_needs_a_barrier_after_its_witness_has_stopped() {
+    operate_three(async |operator: &Operator| {
+        let [unmarked, _] = go_on_without_a(operator).await;
+        let_b_stop_c(operator, &unmarked).await;
+        check_that_c_waits(operator).await;
+    });
+}
+
+#[test]
+fn the_command_on_one_member_does_not_undo_its_finding() {
+    operate_three(async |operator: &Operator| {
+        let [unmarked, _] = go_on_without_a(operator).await;
+        let_b_stop_c(operator, &unmarked).await;
+        operator.give_way([C], A).await;
+        check_that_c_waits(operator).await;
+    });
+}
+
+/// Puts C back to `image`, and stops all members as soon as B has shown that to C.
+async fn let_b_stop_c(operator: &Operator, image: &Image) {
+    operator.put_back(C, image);
+    operator.machine(C).set_standing(Standing::Former);
+    operator.start([B, C]);
+    operator.until("C is marked", || operator.directory(C).marks().read().unwrap().is_some()).await;
+    operator.stop([B, C]);
+}
+
+#[test]
+fn a_member_that_awaits_a_copy_remembers_a_peer_that_has_gone_on() {
+    operate_three(async |operator: &Operator| {
+        let [_, awaiting] = go_on_without_a(operator).await;
+        operator.put_back(C, &awaiting);
+        operator.machine(C).set_standing(Standing::Awaiting);
+        operator.start([B, C]);
+        sleep(A_WHILE / 4).await;
+        operator.stop([B, C]);
+        check_that_c_waits(operator).await;
+    });
+}
+
+#[test]
 fn a_copy_needs_a_barrier_once_its_receiver_has_gone_on() {
     operate_three(async |operator: &Operator| {
         go_on_without_a(operator).await;
+        operator.give_way([C], A).await;
+        check_that_c_waits(operator).await;
+    });
+}
+
+#[test]
+fn an_abandoned_acceptance_does_not_hide_that_its_member_has_gone_on() {
+    operate_three(async |operator: &Operator| {
+        go_on_without_a(operator).await;
+        operator.run_accept_rollback(C, C).await.unwrap();
         operator.give_way([C], A).await;
         check_that_c_waits(operator).await;
     });
