@@ -3,6 +3,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
+use std::hash::{Hash, Hasher};
 
 use crate::types::{LeaseId, Uptime};
 
@@ -74,7 +75,7 @@ pub enum LessorError {
 /// Each lease has one timer in the heap `alarms`, at or before its deadline. A renewal only moves
 /// the deadline, and the timer is re-armed when it fires. So a keep-alive costs one look-up, and a
 /// lease that is kept alive passes through the heap once per TTL.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Lessor {
     options: LessorOptions,
     primary: bool,
@@ -86,8 +87,23 @@ pub struct Lessor {
     pub(super) checkpoints: BinaryHeap<Reverse<(Uptime, LeaseId)>>,
 }
 
+/// The heaps only index the timers, so they do not count. The model of leases compares lessors.
+impl PartialEq for Lessor {
+    fn eq(&self, other: &Self) -> bool {
+        (self.options, self.primary, &self.leases) == (other.options, other.primary, &other.leases)
+    }
+}
+
+impl Eq for Lessor {}
+
+impl Hash for Lessor {
+    fn hash<H: Hasher>(&self, hasher: &mut H) {
+        (self.primary, &self.leases).hash(hasher);
+    }
+}
+
 /// The timers of one lease. They are meaningless while this member is not the leader.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 struct LeaseTimers {
     ttl: i64,
     /// The remaining seconds recorded by the last applied checkpoint.
@@ -98,9 +114,11 @@ struct LeaseTimers {
     is_unsure: bool,
     /// The time until which the previous leader may also renew this lease.
     overlap_ends: Uptime,
+    /// The arrival of the newest keep-alive that waits for a confirmation: see [`Lessor::hold`].
+    held_since: Option<Uptime>,
     expiry: Uptime,
     /// When the lease's timer fires. This is never later than `expiry`, except while a revoke is in
-    /// flight, when it is the time to retry.
+    /// flight or the lease is held, when it is the time to retry.
     alarm: Uptime,
     checkpoint: Option<Uptime>,
 }
@@ -114,10 +132,15 @@ impl LeaseTimers {
             noted: false,
             is_unsure: false,
             overlap_ends: Uptime(0),
+            held_since: None,
             expiry: never,
             alarm: never,
             checkpoint: None,
         }
+    }
+
+    fn has_expired(self, now: Uptime) -> bool {
+        self.expiry <= now && self.held_since.is_none()
     }
 
     /// Seconds that a new leader lets the lease run.
@@ -208,7 +231,7 @@ impl Lessor {
             return Renewal::NotPrimary;
         }
         let Some(lease) = self.leases.get_mut(&id) else { return Renewal::Unknown };
-        if lease.expiry <= now {
+        if lease.has_expired(now) {
             return Renewal::Expired;
         }
         if lease.remaining > 0 || lease.noted || lease.is_unsure {
@@ -227,6 +250,22 @@ impl Lessor {
         Renewal::Renewed { ttl }
     }
 
+    /// Keeps a lease from expiring while a keep-alive that arrives `now` waits for a confirmation of
+    /// the leadership. A lease that has already expired is not held, because its revoke may be in
+    /// the raft log.
+    pub fn hold(&mut self, id: LeaseId, now: Uptime) {
+        if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(now)) {
+            lease.held_since = Some(now);
+        }
+    }
+
+    /// Ends the hold of the keep-alive that has `arrived` at this time, unless a later one waits.
+    pub fn release(&mut self, id: LeaseId, arrived: Uptime) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.held_since.take_if(|since| *since <= arrived);
+        }
+    }
+
     /// Returns up to `limit` expired leases, oldest deadline first. A lease is returned again only
     /// if its revoke is not applied within the retry interval.
     pub fn expired(&mut self, now: Uptime, limit: usize) -> Vec<LeaseId> {
@@ -236,8 +275,10 @@ impl Lessor {
             && at <= now
         {
             self.alarms.pop();
-            expired.push(id);
-            self.set_alarm(id, now.plus_ms(self.options.retry_ms));
+            let is_held = self.leases[&id].held_since.is_some();
+            expired.extend((!is_held).then_some(id));
+            let pause_ms = if is_held { EXPIRY_TICK_MS } else { self.options.retry_ms };
+            self.set_alarm(id, now.plus_ms(pause_ms));
         }
         expired
     }
@@ -304,6 +345,11 @@ impl Lessor {
         self.primary
     }
 
+    /// When a lease expires, unless it is renewed or held.
+    pub fn deadline(&self, id: LeaseId) -> Option<Uptime> {
+        self.leases.get(&id).map(|lease| lease.expiry)
+    }
+
     /// Returns the seconds that a lease has left, truncated towards zero. The result is negative if
     /// the lease expired more than a second ago and is not revoked yet.
     ///
@@ -313,8 +359,8 @@ impl Lessor {
         if !self.primary {
             return Err(LessorError::NotPrimary);
         }
-        let lease = self.leases.get(&id).ok_or(LessorError::Unknown(id))?;
-        let (left, over) = (lease.expiry.since_ms(now) / 1000, now.since_ms(lease.expiry) / 1000);
+        let deadline = self.deadline(id).ok_or(LessorError::Unknown(id))?;
+        let (left, over) = (deadline.since_ms(now) / 1000, now.since_ms(deadline) / 1000);
         Ok(i64::try_from(left).unwrap_or(i64::MAX) - i64::try_from(over).unwrap_or(i64::MAX))
     }
 
@@ -376,6 +422,7 @@ impl Lessor {
         // Any checkpoint that this member issued in an earlier term has by now been applied or
         // lost.
         lease.noted = false;
+        lease.held_since = None;
         lease.expiry = plus_seconds(now, lease.run_seconds()).plus_ms(extend_ms);
         let at = lease.expiry;
         self.set_alarm(id, at);

@@ -224,6 +224,29 @@ fn a_lease_runs_its_ttl_and_a_keep_alive_restarts_it() {
 }
 
 #[test]
+fn a_lease_does_not_expire_while_a_keep_alive_waits() {
+    let mut lessor = leader(LessorOptions::default());
+    let (renewed, given_up, late) = (LeaseId(1), LeaseId(2), LeaseId(3));
+    for id in [renewed, given_up, late] {
+        lessor.granted(id, 10, 0, at(0));
+    }
+    lessor.hold(renewed, at(9));
+    lessor.hold(given_up, at(8));
+    lessor.hold(given_up, at(9));
+    lessor.hold(late, at(10));
+    assert_eq!(lessor.expired(at(11), 500), [late]);
+
+    assert_eq!(lessor.renew(renewed, at(12)), Renewal::Renewed { ttl: 10 });
+    lessor.release(renewed, at(9));
+    lessor.release(given_up, at(8));
+    assert_eq!(lessor.expired(at(13), 500), [], "the second keep-alive still waits");
+    lessor.release(given_up, at(9));
+    assert_eq!(lessor.expired(at(14), 500), [given_up]);
+    assert!(lessor.revoked(late) && lessor.revoked(given_up));
+    assert_eq!(lessor.expired(at(22), 500), [renewed]);
+}
+
+#[test]
 fn a_lease_granted_again_under_its_id_has_nothing_of_the_old_one() {
     let mut lessor = leader(LessorOptions::default());
     let id = LeaseId(1);

@@ -51,34 +51,25 @@ impl Member {
     }
 
     /// Renews a batch of leases that a follower has forwarded, and returns their TTLs. An entry is
-    /// `None` if its lease could not be renewed immediately. The follower then retries that
+    /// `None` if its lease could not be renewed without a proposal. The follower then retries that
     /// keep-alive individually.
     pub async fn try_keep_alive(&self, ids: Vec<LeaseId>) -> Vec<Option<i64>> {
-        let (count, term) = (ids.len(), self.shared.term());
+        let count = ids.len();
         let is_ready = self.limits.fast_keep_alive || self.shared.apply_lag() == 0;
         if is_ready
             && self.is_leading()
             && let Ok(ttls) = self.actors.leases.send(TryRenew(ids)).await
-            && self.still_leads()
-            && self.shared.term() == term
         {
             return ttls;
         }
         vec![None; count]
     }
 
-    /// Whether this member is the leader and raft has ticked recently. Check this after a renewal:
-    /// the process may have been paused, and another leader elected, while the keep-alive was in
-    /// the lease manager's mailbox.
-    pub(super) fn still_leads(&self) -> bool {
-        self.is_leading() && self.shared.ticks(self.limits.heartbeat)
-    }
-
     /// Renews a lease, locally or through the leader. Returns its TTL, or 0 if it does not exist.
     pub async fn keep_alive(self: &Arc<Self>, id: LeaseId) -> Result<i64, Status> {
         let deadline = self.deadline();
         loop {
-            if self.leads().await {
+            if self.is_leading() {
                 match self.renew_here(id).await? {
                     RenewResult::Ttl(ttl) => return Ok(ttl),
                     RenewResult::Gone => return Ok(0),
@@ -100,7 +91,7 @@ impl Member {
         Ok(self.unless(|| self.shared.is_isolated(), answer).await??)
     }
 
-    /// Renews a lease locally. The caller must have checked [`Member::leads`].
+    /// Renews a lease locally. The lease manager checks that this member is still the leader.
     pub async fn renew_here(self: &Arc<Self>, id: LeaseId) -> Result<RenewResult, RequestError> {
         let known =
             self.limits.fast_keep_alive && self.shared.published.load().leases.get(id).is_some();
@@ -109,13 +100,7 @@ impl Member {
         }
         let (reply, renewed) = oneshot::channel();
         self.transports.send(Renew(id, reply));
-        match renewed.await.map_err(|_| RequestError::Stopped)? {
-            // Check the leadership again: the process may have been paused, and another leader
-            // elected, since the caller's check. Unlike `still_leads`, `leads` confirms with a
-            // quorum if in doubt.
-            RenewResult::Ttl(_) if !self.leads().await => Ok(RenewResult::NotPrimary),
-            renewed => Ok(renewed),
-        }
+        renewed.await.map_err(|_| RequestError::Stopped)
     }
 
     /// Returns a lease's remaining TTL, locally or from the leader, without a response header.

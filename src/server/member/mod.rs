@@ -292,11 +292,13 @@ impl Member {
         self.actors.raft.send(GetStatus).await.map_err(|_| RequestError::Stopped)
     }
 
-    /// Whether this member is the leader. If raft has not ticked recently, another leader may have
-    /// been elected, so the leadership is then confirmed with a read-index round.
+    /// Whether this member is the leader. If no quorum has confirmed that recently, another leader
+    /// may have been elected, so this waits for a read-index round.
     pub async fn leads(self: &Arc<Self>) -> bool {
-        self.still_leads()
-            || (self.is_leading() && self.read_index().await.is_ok() && self.is_leading())
+        let (shared, election_ms) = (&self.shared, self.limits.election.as_millis() as u64);
+        self.is_leading()
+            && (shared.confirmation().covers(shared.term(), shared.now(), election_ms)
+                || (self.read_index().await.is_ok() && self.is_leading()))
     }
 
     /// Ends all streams and refuses new ones. Unary calls are served until the connections have

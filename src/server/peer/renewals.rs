@@ -4,7 +4,7 @@
 //! A transport thread collects the keep-alives of one event loop iteration, and POSTs their lease
 //! IDs to [`PATH`]. The response has a TTL for each. All numbers are 8 bytes, little-endian. This
 //! is only a fast path. A keep-alive that gets no TTL here, for whatever reason, falls back to
-//! etcd's endpoint individually. So no keep-alive waits for another.
+//! etcd's endpoint individually. So no keep-alive waits for another's proposal.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread::ThreadId;

@@ -18,17 +18,6 @@ const SILENT_TICKS: usize = 2;
 /// at each tick.
 const BACKING_TICKS: usize = 3;
 
-/// Returns the time by which a new leader extends every lease.
-///
-/// A partitioned leader keeps renewing leases for up to two election timeouts. Without fast
-/// elections, one timeout passes before a successor is elected. With fast elections, a successor
-/// may be elected at once. A new leader cannot tell whether a fast election has just happened: it
-/// may have missed that election, or a voter may have granted its vote early. So the leader always
-/// assumes a fast election.
-pub fn lease_extension_ms(election_ms: u64, fast_elections: bool) -> u64 {
-    if fast_elections { 2 * election_ms } else { election_ms }
-}
-
 /// Orders pre-candidates by their raft logs, as votes do, and then by ID.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Rank {

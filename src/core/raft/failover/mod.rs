@@ -5,6 +5,7 @@
 //! | --- | --- |
 //! | [`PendingProposals`] | which writes were lost with their leader |
 //! | `FastElection` | when to replace a leader before the election timeout |
+//! | [`Confirmation`] | whether a leader may acknowledge the renewal of a lease |
 //! | `Contacts` | whether this member is cut off from a quorum |
 //! | `Placement` | when a healthy leader transfers leadership, and to which member |
 //! | `Probations` | which members have failed too recently to receive a leadership transfer |
@@ -12,6 +13,7 @@
 //! | [`Refusals`] | how long a member that cannot serve waits before it refuses a call |
 
 mod backoff;
+mod confirmation;
 mod contacts;
 mod fast_election;
 mod pending;
@@ -21,8 +23,8 @@ mod refusals;
 
 use serde::{Deserialize, Serialize};
 
+pub use confirmation::{Confirmation, Rounds, lease_extension_ms};
 pub(super) use contacts::Contacts;
-pub use fast_election::lease_extension_ms;
 pub(super) use fast_election::{FastElection, Rank};
 pub use pending::{Attempt, PendingProposals};
 pub(super) use placement::{Follower, Placement};

@@ -20,7 +20,7 @@ pub use self::status::{PeerProgress, ProgressState, Status};
 use super::apply_window::ApplyWindow;
 use super::confchange::{self, ConfChangeError};
 use super::disk_stall::{DiskStallDetector, LeaderAction, Tail, Voter};
-use super::failover::MoveCause;
+use super::failover::{Confirmation, MoveCause, Rounds};
 use super::interface::{Config, LeaderChange, RaftError, RestoredState, Role};
 use super::restart::{self, Origin};
 use super::validate::{self, LocalState, StepError, Verdict};
@@ -61,6 +61,9 @@ pub struct Node {
     reads: VecDeque<u64>,
     /// The number of read index requests that this member has tagged: see [`Node::question`].
     questions: u64,
+    rounds: Rounds,
+    /// The confirmation that [`Node::take_confirmation`] will return next.
+    confirmation: Option<Confirmation>,
     /// Other members' read index requests that wait for the first commit of this leader's term.
     forwarded_reads: Vec<eraftpb::Message>,
     /// The last term in which a commit was seen.
@@ -166,6 +169,8 @@ impl Node {
             last_number: 0,
             reads: VecDeque::new(),
             questions: 0,
+            rounds: Rounds::default(),
+            confirmation: None,
             forwarded_reads: Vec::new(),
             committed_term: 0,
             reads_leader: 0,

@@ -1,11 +1,12 @@
-//! Linearizable reads: requests the read index from the leader.
+//! Read-index rounds: for linearizable reads, and to confirm the leadership for leases.
 
 use bytes::Bytes;
 use raft::eraftpb::{self, MessageType};
 
+use super::super::failover::Confirmation;
 use super::super::interface::ReadState;
 use super::{Node, asked};
-use crate::types::Index;
+use crate::types::{Index, Uptime};
 
 /// The bytes that [`Node::question`] adds to a context.
 pub(super) const QUESTION_BYTES: usize = size_of::<u64>();
@@ -34,6 +35,40 @@ impl Node {
     /// Abandons a read whose clients are gone. A late response is dropped.
     pub fn forget_read(&mut self, context: u64) {
         self.reads.retain(|read| *read != context);
+    }
+
+    /// On a leader, begins a round for a [`Confirmation`]. Call this before each tick, whose
+    /// heartbeats then carry the round, and whenever [`Node::lacks_round`].
+    pub fn begin_round(&mut self, now: Uptime) {
+        if !self.is_leader() || !self.committed_in_term() {
+            return;
+        }
+        let (term, is_first) = (self.term(), self.lacks_round());
+        let data = self.question(&self.id.to_be_bytes());
+        self.rounds.begin(term, self.questions, now);
+        let raft = &mut self.raw.raft;
+        if raft.prs().is_singleton() {
+            self.confirmation = self.rounds.answered(self.questions);
+            return;
+        }
+        // Stepping the request would send heartbeats of its own.
+        let entry = eraftpb::Entry { data, ..Default::default() };
+        let request = asked(self.id, MessageType::MsgReadIndex, vec![entry]);
+        let committed = raft.raft_log.committed;
+        raft.read_only.add_request(committed, request, self.id);
+        if is_first {
+            raft.ping();
+        }
+    }
+
+    /// Whether this member is a new leader, whose first round should not wait for a tick.
+    pub fn lacks_round(&self) -> bool {
+        self.is_leader() && !self.rounds.has_begun_in(self.term()) && self.committed_in_term()
+    }
+
+    /// Returns the newest confirmation of this member's leadership. Each is returned only once.
+    pub fn take_confirmation(&mut self) -> Option<Confirmation> {
+        self.confirmation.take()
     }
 
     pub(super) fn ask_read(&mut self, context: u64) {
@@ -92,8 +127,11 @@ impl Node {
     pub(super) fn answer_read(&mut self, read: &raft::ReadState, answers: &mut Vec<ReadState>) {
         self.window.heard_commit(read.index);
         // A shorter context did not come from this node. etcd ignores such contexts too.
-        let Some(context) = read.request_ctx.first_chunk() else { return };
+        let Some((context, question)) = read.request_ctx.split_first_chunk() else { return };
         let context = u64::from_be_bytes(*context);
+        if let Ok(number) = question.try_into().map(u64::from_be_bytes) {
+            self.confirmation = self.rounds.answered(number).or(self.confirmation);
+        }
         if let Some(at) = self.reads.iter().position(|asked| *asked == context) {
             self.reads.remove(at);
             answers.push(ReadState { index: Index(read.index), context });

@@ -7,7 +7,7 @@
 //!
 //! On the leader, `Member::keep_alive` (`member/lease.rs`) sends `Renew` to its thread's transport
 //! actor, which batches it into `Renewals`. The lease manager renews the lease and replies directly
-//! to `keep_alive`, which then checks that this member is still the leader.
+//! to `keep_alive`, once a quorum has confirmed the leadership recently enough (`unconfirmed.rs`).
 //!
 //! A keep-alive never enters the raft log. The applier sends each grant and revoke here before it
 //! replies to the client, so a keep-alive sees every change that was acknowledged earlier. With the
@@ -18,6 +18,9 @@
 //! for the lease's keys. A member's other internal proposals carry no user.
 
 pub mod audit;
+#[cfg(test)]
+mod tests;
+mod unconfirmed;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -42,6 +45,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::answer;
 use crate::actors::lease::audit::Expiry;
+use crate::actors::lease::unconfirmed::Unconfirmed;
 use crate::actors::raft::{LeaderProposals, RaftActor};
 use crate::actors::request::{Proposal, ProposalResult};
 use crate::audit::AuditLog;
@@ -75,13 +79,15 @@ pub struct LeaderChanged {
 /// One transport actor's batch of keep-alives.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct Renewals(pub Vec<(LeaseId, oneshot::Sender<RenewResult>)>);
+pub struct Renewals(pub Vec<(LeaseId, Reply)>);
 
 /// Renews the leases that can be renewed without a raft proposal. Returns the TTL of each renewed
 /// lease, and `None` for the others.
 #[derive(Message)]
 #[rtype(result = "Vec<Option<i64>>")]
 pub struct TryRenew(pub Vec<LeaseId>);
+
+type Reply = oneshot::Sender<RenewResult>;
 
 /// The result of a keep-alive.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -90,7 +96,8 @@ pub enum RenewResult {
     Ttl(i64),
     /// The lease does not exist. The client gets TTL 0.
     Gone,
-    /// This member is not the leader, or has not applied the first entry of its term.
+    /// This member is not the leader, has not applied the first entry of its term, or gets no
+    /// confirmation from a quorum.
     NotPrimary,
 }
 
@@ -110,7 +117,9 @@ pub struct LeaseManager {
     options: LessorOptions,
     shared: Arc<Shared>,
     raft: Addr<RaftActor>,
-    election: Duration,
+    /// The term in which the lessor was last promoted.
+    term: Term,
+    election_ms: u64,
     fast_elections: bool,
     /// How long to wait for a proposal. The lessor retries a revoke after the same time.
     retry: Duration,
@@ -118,7 +127,8 @@ pub struct LeaseManager {
     revokes: RevokeWindow,
     /// Keep-alives that wait until the lease is revoked, its checkpoint is cleared, or the
     /// leadership is lost.
-    parked: FxHashMap<LeaseId, Vec<oneshot::Sender<RenewResult>>>,
+    parked: FxHashMap<LeaseId, Vec<Reply>>,
+    unconfirmed: Unconfirmed,
     ticking: bool,
     pub(super) audit: Option<Arc<AuditLog>>,
 }
@@ -147,12 +157,14 @@ impl LeaseManager {
             options,
             shared,
             raft,
-            election,
+            term: Term(0),
+            election_ms: election.as_millis() as u64,
             fast_elections,
             retry,
             metrics: Metrics::global(),
             revokes: RevokeWindow::default(),
             parked: FxHashMap::default(),
+            unconfirmed: Unconfirmed::default(),
             ticking: false,
             audit: None,
         }
@@ -202,7 +214,7 @@ impl LeaseManager {
         };
         let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
         // `do_send` is safe here, because `RevokeWindow` bounds the revokes in flight.
-        self.raft.do_send(LeaderProposals(proposals));
+        self.raft.do_send(LeaderProposals(self.term, proposals));
         let asked = tokio::time::Instant::now();
         ctx.spawn(join_all(results).into_actor(self).map(move |applied, this, ctx| {
             for &ok in &applied {
@@ -224,7 +236,7 @@ impl LeaseManager {
         let (proposal, applied) = self.proposal(Caller::NOBODY, command, None);
         // `do_send` is safe here: there is at most one message per tick, plus one per lease with
         // parked keep-alives.
-        self.raft.do_send(LeaderProposals(vec![proposal]));
+        self.raft.do_send(LeaderProposals(self.term, vec![proposal]));
         applied
     }
 
@@ -240,6 +252,14 @@ impl LeaseManager {
                 });
             }
         }));
+    }
+
+    /// Sends the waiting keep-alives to the next leader.
+    fn redirect_waiting(&mut self) {
+        let parked = self.parked.drain().flat_map(|(_, replies)| replies);
+        for reply in parked.chain(self.unconfirmed.drain()) {
+            answer(reply, RenewResult::NotPrimary);
+        }
     }
 
     fn renew_parked(&mut self, id: LeaseId, ctx: &mut Context<Self>) {
@@ -280,7 +300,8 @@ impl LeaseManager {
         exists
     }
 
-    fn renew(&mut self, id: LeaseId, reply: oneshot::Sender<RenewResult>, ctx: &mut Context<Self>) {
+    /// Answers or parks a keep-alive whose arrival a confirmation has covered.
+    fn renew(&mut self, id: LeaseId, reply: Reply, ctx: &mut Context<Self>) {
         let renewal = self.lessor.renew(id, self.shared.now());
         let renewed = match renewal {
             Renewal::Renewed { ttl } if self.confirm_renewal(id) => RenewResult::Ttl(ttl),
@@ -347,9 +368,7 @@ impl Handler<LeasesReplaced> for LeaseManager {
         // Only a follower receives a snapshot, and a follower tracks no deadlines until it is
         // promoted.
         self.lessor = restore(self.options, &leases);
-        for reply in self.parked.drain().flat_map(|(_, replies)| replies) {
-            answer(reply, RenewResult::NotPrimary);
-        }
+        self.redirect_waiting();
     }
 }
 
@@ -359,12 +378,15 @@ impl Handler<Promoted> for LeaseManager {
     fn handle(&mut self, Promoted(term): Promoted, ctx: &mut Self::Context) {
         let current = self.shared.term() == term;
         if current && self.shared.is_leading() {
-            let has_peers = self.shared.published.load().members.voters().len() > 1;
-            let election_ms = self.election.as_millis() as u64;
-            let extension = lease_extension_ms(election_ms, self.fast_elections && has_peers);
+            let members = self.shared.published.load().members.clone();
+            let has_peers = members.voters().len() > 1;
+            let extension = lease_extension_ms(self.election_ms, self.fast_elections && has_peers);
             let now = self.shared.now();
+            self.redirect_waiting();
+            self.term = term;
             self.lessor.promote(now, extension);
-            if has_peers {
+            // The previous leader may not know yet that it was removed.
+            if has_peers || members.removed().next().is_some() {
                 self.lessor.expect_overlap(now.plus_ms(extension));
             }
             self.schedule(ctx);
@@ -378,11 +400,7 @@ impl Handler<LeaderChanged> for LeaseManager {
     fn handle(&mut self, change: LeaderChanged, _: &mut Self::Context) {
         if !change.leading {
             self.lessor.demote();
-            for (_, replies) in self.parked.drain() {
-                for reply in replies {
-                    answer(reply, RenewResult::NotPrimary);
-                }
-            }
+            self.redirect_waiting();
         }
     }
 }
@@ -392,21 +410,38 @@ impl Handler<Renewals> for LeaseManager {
 
     fn handle(&mut self, Renewals(renewals): Renewals, ctx: &mut Self::Context) {
         for (id, reply) in renewals {
-            self.renew(id, reply, ctx);
+            self.renew_when_covered(id, reply, ctx);
         }
     }
 }
 
 impl Handler<TryRenew> for LeaseManager {
-    type Result = Vec<Option<i64>>;
+    type Result = Response<Vec<Option<i64>>>;
 
-    fn handle(&mut self, TryRenew(ids): TryRenew, _: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, TryRenew(ids): TryRenew, ctx: &mut Self::Context) -> Self::Result {
         let now = self.shared.now();
+        let is_covered = self.is_covered(now);
         let renew = |id| match self.lessor.renew(id, now) {
-            Renewal::Renewed { ttl } => self.confirm_renewal(id).then_some(ttl),
+            Renewal::Renewed { ttl } => Some((id, ttl)),
             _ => None,
         };
-        ids.into_iter().map(renew).collect()
+        let renewed: Vec<_> = ids.into_iter().map(renew).collect();
+        if is_covered {
+            let exists = |(id, ttl)| self.confirm_renewal(id).then_some(ttl);
+            return Response::reply(renewed.into_iter().map(|it| it.and_then(exists)).collect());
+        }
+        // The batch waits here, because asking again would cross the slow link twice more.
+        let wait = |renewed: Option<(LeaseId, i64)>| {
+            let (reply, result) = oneshot::channel();
+            if let Some((id, _)) = renewed {
+                self.renew_when_covered(id, reply, ctx);
+            }
+            result.map(|result| match result {
+                Ok(RenewResult::Ttl(ttl)) => Some(ttl),
+                _ => None,
+            })
+        };
+        Response::fut(join_all(renewed.into_iter().map(wait)))
     }
 }
 
@@ -423,136 +458,5 @@ impl Handler<ListLeases> for LeaseManager {
 
     fn handle(&mut self, _: ListLeases, _: &mut Self::Context) -> Self::Result {
         MessageResult(self.lessor.list())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use std::sync::atomic::Ordering;
-    use std::time::Instant;
-
-    use quorate_core::lease::REVOKES_IN_FLIGHT;
-
-    use super::*;
-    use crate::actors::test_support::{Rig, TIMEOUT, checkpoint, grant};
-    use crate::runtime::spawn::Mailbox;
-    use crate::state::shared::tests::Bench;
-
-    /// A lagging applier also sends `Promoted` for older terms.
-    #[test]
-    fn only_the_leader_of_the_present_term_keeps_the_deadlines() {
-        actix::System::new().block_on(async {
-            let shared = Bench::new().shared;
-            shared.raft.term.store(2, Ordering::Release);
-            let raft = Mailbox::<RaftActor>::new(16).addr();
-            let (options, election) = (LessorOptions::default(), Duration::from_secs(1));
-            let manager = LeaseManager::new(shared.clone(), raft, options, election, false).start();
-            let id = LeaseId(1);
-            manager.do_send(LeaseChanges(vec![LeaseChange::Granted { id, ttl: 60, remaining: 0 }]));
-            let keeps = async || manager.send(GetTimeToLive(id)).await.expect("it runs").is_ok();
-            for (leading, term, expected) in [(true, 1, false), (false, 2, false), (true, 2, true)]
-            {
-                shared.set_leader(if leading {
-                    shared.member_id
-                } else {
-                    quorate_core::types::MemberId(0)
-                });
-                manager.do_send(Promoted(Term(term)));
-                assert_eq!(keeps().await, expected, "term {term}, leading: {leading}");
-            }
-            manager.do_send(LeaderChanged { leading: false, term: Term(3) });
-            assert!(!keeps().await, "after it was replaced");
-        });
-    }
-
-    /// The checkpoint has to be cleared through raft before the lease gets its full TTL again.
-    #[test]
-    fn a_lease_with_a_checkpoint_is_kept_alive() {
-        actix::System::new().block_on(async {
-            let dir = tempfile::tempdir().unwrap();
-            let mut rig = Rig::start(dir.path(), false);
-            rig.found();
-            rig.applied().await;
-            rig.requests(vec![grant(5), checkpoint(5, 99)]);
-            rig.remove_leader();
-            rig.applied().await;
-            rig.stand();
-            let renewed = loop {
-                let (reply, renewed) = oneshot::channel();
-                rig.leases.do_send(Renewals(vec![(LeaseId(5), reply)]));
-                let renewed = tokio::time::timeout(TIMEOUT, renewed).await;
-                match renewed.expect("an answer in time").expect("the manager runs") {
-                    // The election is not over.
-                    RenewResult::NotPrimary => tokio::time::sleep(Duration::from_millis(1)).await,
-                    renewed => break renewed,
-                }
-            };
-            assert_eq!(renewed, RenewResult::Ttl(100));
-            let remaining = rig.shared.published.load().leases.get(LeaseId(5)).unwrap().remaining;
-            assert_eq!(remaining, 0);
-            rig.stop().await;
-        });
-    }
-
-    /// Raft refuses proposals during a leadership transfer, which may fail. Here raft never
-    /// replies.
-    #[test]
-    fn a_keep_alive_does_not_depend_on_a_single_proposal() {
-        actix::System::new().block_on(async {
-            let shared = Bench::new().shared;
-            shared.raft.term.store(1, Ordering::Release);
-            shared.set_leader(shared.member_id);
-            let raft = Mailbox::<RaftActor>::new(1024);
-            let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
-            let election = Duration::from_millis(1);
-            let manager =
-                LeaseManager::new(shared.clone(), raft.addr(), options, election, false).start();
-            let id = LeaseId(1);
-            let granted = LeaseChange::Granted { id, ttl: 1000, remaining: 999 };
-            manager.do_send(LeaseChanges(vec![granted]));
-            manager.do_send(Promoted(Term(1)));
-            let (reply, _renewed) = oneshot::channel();
-            manager.do_send(Renewals(vec![(id, reply)]));
-            let (first, started) = (shared.next_id(), Instant::now());
-            // Each proposal uses up a request ID, and so does each iteration of this loop.
-            for looks in 1.. {
-                if shared.next_id() - first - looks > 1 {
-                    break;
-                }
-                assert!(started.elapsed() < TIMEOUT, "it was not tried again");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        });
-    }
-
-    /// Proposals that are truncated from the raft log never get a reply.
-    #[test]
-    fn revokes_that_are_never_answered_do_not_stop_expiry() {
-        actix::System::new().block_on(async {
-            let shared = Bench::new().shared;
-            shared.raft.term.store(1, Ordering::Release);
-            shared.set_leader(shared.member_id);
-            // No raft actor runs: proposals stay in the mailbox.
-            let raft = Mailbox::<RaftActor>::new(1024);
-            let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
-            let election = Duration::from_millis(1);
-            let manager =
-                LeaseManager::new(shared.clone(), raft.addr(), options, election, false).start();
-            let leases = 2 * REVOKES_IN_FLIGHT as i64;
-            let granted = |id| LeaseChange::Granted { id: LeaseId(id), ttl: 1, remaining: 0 };
-            manager.do_send(LeaseChanges((1..=leases).map(granted).collect()));
-            manager.do_send(Promoted(Term(1)));
-            let (first, started) = (shared.next_id(), Instant::now());
-            // Each proposal uses up a request ID, and so does each iteration of this loop.
-            for looks in 1.. {
-                let proposals = shared.next_id() - first - looks;
-                if proposals > leases as u64 {
-                    break;
-                }
-                let waited = started.elapsed();
-                assert!(waited < TIMEOUT, "stuck after {proposals} revokes");
-                tokio::time::sleep(Duration::from_millis(20)).await;
-            }
-        });
     }
 }

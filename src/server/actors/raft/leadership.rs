@@ -1,4 +1,4 @@
-//! Elections and leader changes, and the detection of a leader that was paused.
+//! Elections and leader changes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -9,34 +9,12 @@ use tokio::time::Instant;
 
 use super::{AdvanceTicks, EndQuarantine, RaftActor, TransferLeader};
 use crate::actors::lease::LeaderChanged;
-use crate::state::shared::TICKS_MISSED_MAX;
-
-/// Detects pauses of the leader's process. A paused leader may have been replaced without knowing
-/// it, so it must not renew leases until a quorum has confirmed its leadership.
-pub(super) struct PauseDetector {
-    last_tick: Instant,
-    /// A request ID allocated after the pause, or `None` if the leadership is confirmed. IDs
-    /// increase, so a read-index round with a higher ID began after the pause, and its success
-    /// confirms the leadership.
-    unconfirmed_since: Option<u64>,
-}
-
-impl PauseDetector {
-    pub(super) fn new() -> Self {
-        PauseDetector { last_tick: Instant::now(), unconfirmed_since: None }
-    }
-
-    /// A quorum has answered the read-index round with this ID.
-    pub(super) fn confirm(&mut self, round: u64) {
-        self.unconfirmed_since.take_if(|since| *since < round);
-    }
-}
 
 impl RaftActor {
     /// Returns the time since the last tick, and warns if a leader's heartbeat is late.
     pub(super) fn measure_tick(&mut self) -> Duration {
         let now = Instant::now();
-        let elapsed = now - std::mem::replace(&mut self.pauses.last_tick, now);
+        let elapsed = now - std::mem::replace(&mut self.last_tick, now);
         if elapsed > 2 * self.options.tick && self.node.is_leader() {
             self.metrics.heartbeat_send_failures.increment(1);
             tracing::warn!(
@@ -46,21 +24,6 @@ impl RaftActor {
             );
         }
         elapsed
-    }
-
-    /// Publishes the time of this tick for `Shared::ticks`, unless the leadership is unconfirmed.
-    pub(super) fn publish_tick(&mut self, elapsed: Duration) {
-        let shared = &self.deps.shared;
-        // Check `shared`, not the node: if this tick has ended the leadership, other threads still
-        // see this member as the leader until the next `drive`.
-        if self.node.decides_alone() {
-            self.pauses.unconfirmed_since = None;
-        } else if elapsed > TICKS_MISSED_MAX * self.options.tick && shared.is_leading() {
-            self.pauses.unconfirmed_since = Some(shared.next_id());
-        }
-        if self.pauses.unconfirmed_since.is_none() {
-            shared.raft.ticked.store(shared.now().0, Ordering::Release);
-        }
     }
 
     /// Handles a leader change. `leader` is 0 if no leader is known.
@@ -81,7 +44,6 @@ impl RaftActor {
         }
         if !leading {
             self.retention.snapshots.clear();
-            self.pauses.unconfirmed_since = None;
         }
         if leading
             && !led

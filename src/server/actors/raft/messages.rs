@@ -5,7 +5,7 @@ use bytes::Bytes;
 use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::raft::failover::Announcement;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
@@ -55,11 +55,11 @@ pub struct ChangeConf {
     pub reply: oneshot::Sender<ProposalResult>,
 }
 
-/// Lease revokes and checkpoints, which only the leader may propose. They are never held,
-/// forwarded or retried, because the next leader may renew the leases.
+/// Lease revokes and checkpoints, which only the leader of the term that decided them may propose.
+/// They are never held, forwarded or retried, because the leases may be renewed in the next term.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct LeaderProposals(pub Vec<Proposal>);
+pub struct LeaderProposals(pub Term, pub Vec<Proposal>);
 
 /// Replies once this member has applied up to its current commit index.
 #[derive(Message)]

@@ -40,6 +40,7 @@ use actix::prelude::*;
 use failpoint::failpoint;
 use quorate_core::raft::{Node, Output};
 use quorate_telemetry::metrics::Metrics;
+use tokio::time::Instant;
 
 use crate::actors::applier::Applier;
 use crate::actors::lease::LeaderChanged;
@@ -50,7 +51,6 @@ use crate::state::replication_stats::AppendStats;
 use crate::state::shared::Shared;
 use apply_queue::ApplyQueue;
 use disk_stall::Stalls;
-use leadership::PauseDetector;
 use persist::WalProgress;
 use proposals::Proposals;
 use read_index::Reads;
@@ -95,7 +95,7 @@ pub struct RaftActor {
     wal: WalProgress,
     applies: ApplyQueue,
     retention: Retention,
-    pauses: PauseDetector,
+    last_tick: Instant,
     stalls: Stalls,
     /// Append statistics for `/v2/stats`. `None` unless the v2 API is served.
     append_stats: Option<AppendStats>,
@@ -134,7 +134,7 @@ impl RaftActor {
             reads: Reads::default(),
             applies: ApplyQueue::default(),
             retention: Retention::new(share),
-            pauses: PauseDetector::new(),
+            last_tick: Instant::now(),
             append_stats: options.count_appends.then(AppendStats::default),
             is_drive_scheduled: false,
             work: 0,
@@ -165,6 +165,9 @@ impl RaftActor {
             self.propose_all();
         }
         self.propose_changes();
+        if self.node.lacks_round() {
+            self.node.begin_round(self.deps.shared.now());
+        }
         self.start_read_round();
         while self.wal.in_flight < APPENDS_IN_FLIGHT && self.node.has_output() {
             let output = self.node.output();
@@ -176,6 +179,9 @@ impl RaftActor {
         {
             self.process_output(output);
             self.start_read_round();
+        }
+        if let Some(confirmation) = self.node.take_confirmation() {
+            self.deps.shared.set_confirmation(confirmation);
         }
         self.publish_synced();
         self.send_applies();
@@ -229,10 +235,10 @@ impl RaftActor {
     fn tick(&mut self, ctx: &mut Context<Self>) {
         let elapsed = self.measure_tick();
         self.observe_applier();
+        self.node.begin_round(self.deps.shared.now());
         self.node.tick();
         self.check_disk();
         self.tick_failover(elapsed);
-        self.publish_tick(elapsed);
         self.tick_wal();
         self.report_wal_lag();
         self.tick_proposals();

@@ -260,8 +260,9 @@ impl Handler<ChangeConf> for RaftActor {
 impl Handler<LeaderProposals> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, LeaderProposals(proposals): LeaderProposals, ctx: &mut Self::Context) {
-        if self.node.is_leader() && !self.is_stopping {
+    fn handle(&mut self, decided: LeaderProposals, ctx: &mut Self::Context) {
+        let LeaderProposals(term, proposals) = decided;
+        if self.node.is_leader() && self.node.term() == term && !self.is_stopping {
             // Propose now: the next message in the mailbox may end this member's leadership.
             if !self.delay_for_backlog() {
                 self.propose_all();

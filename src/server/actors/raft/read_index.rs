@@ -81,7 +81,6 @@ impl RaftActor {
         let Some(round) = self.reads.round.take_if(|round| round.context == context) else {
             return;
         };
-        self.pauses.confirm(context);
         self.when_applied(index, round.waiters);
     }
 

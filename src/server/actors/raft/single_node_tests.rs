@@ -4,7 +4,7 @@ use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
 use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::command::LoggedCommand;
 use quorate_core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
-use quorate_core::types::MemberId;
+use quorate_core::types::{MemberId, Term, Uptime};
 use quorate_proto::raftpb;
 use tokio::sync::oneshot;
 
@@ -75,51 +75,55 @@ fn only_its_own_quorum_is_up_to_date_without_a_question() {
     });
 }
 
-/// Triggers a tick, on time or as if after a pause.
+/// Triggers a tick.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Tick {
-    is_late: bool,
-}
+struct Tick;
 
 impl Handler<Tick> for RaftActor {
     type Result = ();
 
-    fn handle(&mut self, Tick { is_late }: Tick, ctx: &mut Self::Context) {
-        self.options.tick = if is_late { Duration::ZERO } else { TIMEOUT };
+    fn handle(&mut self, _: Tick, ctx: &mut Self::Context) {
         self.tick(ctx);
     }
 }
 
-/// A paused leader could otherwise renew leases that its successor is expiring.
+/// A leader that was paused, or whose answers are late, could otherwise renew leases that its
+/// successor is expiring.
 #[test]
-fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
+fn a_confirmation_is_as_old_as_the_heartbeat_that_a_quorum_has_answered() {
     with_member(async |rig| {
         rig.found();
         rig.applied().await;
         go_on_alone(rig).await;
         let (shared, raft) = (rig.shared.clone(), rig.raft.clone());
-        let is_sure_after = async |is_late| {
-            shared.raft.ticked.store(u64::MAX, Ordering::Release);
-            raft.send(Tick { is_late }).await.unwrap();
-            shared.raft.ticked.load(Ordering::Acquire) < u64::MAX
+        let confirmed = async |since| {
+            let confirmed =
+                shared.confirmation_that(|it| it.term == shared.term() && it.began >= since);
+            tokio::time::timeout(TIMEOUT, confirmed).await.expect("a confirmation in time");
         };
-        assert!(is_sure_after(true).await, "nobody leads without its vote");
+        // Nobody leads without the vote of a sole voter.
+        confirmed(Uptime(0)).await;
         let_join(rig).await;
-        assert!(is_sure_after(false).await);
-        assert!(!is_sure_after(true).await);
-        assert!(!is_sure_after(false).await, "nobody has answered");
+        last_index(&raft).await;
 
-        let (waiter, released) = oneshot::channel();
-        rig.raft.do_send(Requests { proposals: Vec::new(), reads: vec![waiter] });
+        let later = Duration::from_millis(2);
+        tokio::time::sleep(later).await;
+        let before = shared.now();
+        while rig.sent.try_recv().is_ok() {}
+        raft.send(Tick).await.unwrap();
         let asked = loop {
             let sent = tokio::time::timeout(TIMEOUT, rig.sent.recv()).await;
-            let sent = sent.expect("a question in time").expect("a network");
+            let sent = sent.expect("a heartbeat in time").expect("a network");
             if sent.r#type == MSG_HEARTBEAT && !sent.context.is_empty() {
                 break sent;
             }
         };
-        rig.raft.do_send(Step(vec![raftpb::Message {
+        let after = shared.now();
+        assert!(shared.confirmation().began < before, "nobody has answered");
+
+        tokio::time::sleep(later).await;
+        raft.do_send(Step(vec![raftpb::Message {
             r#type: MSG_HEARTBEAT_RESP,
             from: asked.to,
             to: LOCAL,
@@ -127,9 +131,24 @@ fn a_leader_that_was_paused_counts_as_replaced_until_a_quorum_has_answered() {
             context: asked.context,
             ..Default::default()
         }]));
-        let released = tokio::time::timeout(TIMEOUT, released).await.expect("told in time");
-        released.expect("an answer");
-        assert!(is_sure_after(false).await);
+        confirmed(before).await;
+        assert!(shared.confirmation().began <= after, "dated by the answer");
+    });
+}
+
+/// Another leader may have renewed the lease between the two terms of this member.
+#[test]
+fn a_revoke_of_an_earlier_term_is_not_proposed() {
+    with_member(async |rig| {
+        rig.found();
+        rig.applied().await;
+        go_on_alone(rig).await;
+        let (term, before) = (rig.shared.term(), last_index(&rig.raft).await);
+        for (decided, entries) in [(Term(term.0 - 1), 0), (term, 1)] {
+            let (revoke, _revoked) = proposal(100 + entries);
+            rig.raft.do_send(LeaderProposals(decided, vec![revoke]));
+            assert_eq!(last_index(&rig.raft).await, before + entries, "decided in term {decided}");
+        }
     });
 }
 
@@ -338,7 +357,7 @@ fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
         pass_on(&raft);
         assert_eq!(last_index(&raft).await, before + 1);
         let (revoke, _revoked) = proposal(102);
-        raft.do_send(LeaderProposals(vec![revoke]));
+        raft.do_send(LeaderProposals(rig.shared.term(), vec![revoke]));
         assert_eq!(last_index(&raft).await, before + 4, "left behind by a revoke");
         let _third = put(&raft, 103);
         pass_on(&raft);
@@ -520,7 +539,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         }
         let _second = propose_empty(201);
         // `LeaderProposals` must not flush the delayed client writes.
-        rig.raft.do_send(LeaderProposals(Vec::new()));
+        rig.raft.do_send(LeaderProposals(rig.shared.term(), Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 
         let (r#type, term) = (quorate_core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));

@@ -86,8 +86,7 @@ async fn renew(State(access): State<Arc<Access>>, request: Request<Body>) -> Res
         Err(refusal) => return refusal,
     };
     let member = &access.member;
-    // A deposed leader that does not know it yet must not extend a lease.
-    if !member.leads().await {
+    if !member.is_leading() {
         return text_error(StatusCode::BAD_REQUEST, NOT_PRIMARY);
     }
     failpoint!("beforeServeHTTPLeaseRenew");

@@ -75,6 +75,7 @@ fn lead_with(
     let (shared, to_raft) = (member.shared().clone(), raft.addr());
     shared.set_leader(shared.member_id);
     shared.raft.term.store(1, Ordering::Release);
+    shared.confirm_for_ever();
     let manager = leases.addr();
     leases.start_in(&Arbiter::current(), move || {
         let options = LessorOptions::default();

@@ -72,7 +72,7 @@ pub use disk::{DiskState, Overlay};
 pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
-pub use raft_state::{RaftView, TICKS_MISSED_MAX};
+pub use raft_state::RaftView;
 
 /// Returns a random number, which differs between restarts.
 pub fn random() -> u64 {

@@ -1,18 +1,15 @@
 //! The raft status that all threads can read: leader, term, commit index and WAL progress.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::time::Duration;
 
 use parking_lot::Mutex;
 use quorate_core::cluster::reconfig::Leadership;
+use quorate_core::raft::failover::Confirmation;
 use quorate_core::repair::progress::Position;
 use quorate_core::types::{MemberId, Term, Uptime};
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 
 use super::Shared;
-
-/// After this many heartbeat intervals without a tick, a leader has to confirm its leadership.
-pub const TICKS_MISSED_MAX: u32 = 3;
 
 /// The state that the raft actor publishes.
 #[derive(Default)]
@@ -38,9 +35,8 @@ pub struct RaftView {
     pub persisted: AtomicU64,
     /// See [`Shared::synced`].
     synced: Mutex<Position>,
-    /// The time of raft's last tick, in milliseconds of [`Shared::now`]. After a pause, a leader
-    /// updates it only once a quorum has confirmed its leadership.
-    pub ticked: AtomicU64,
+    /// The newest confirmation that this member has led.
+    confirmation: watch::Sender<Confirmation>,
     /// A copy of `leader` for tasks that wait for a change. It is set just before they are woken,
     /// so that new callers do not overtake them.
     announced: AtomicU64,
@@ -198,11 +194,24 @@ impl Shared {
         Term(self.raft.term.load(Ordering::Acquire))
     }
 
-    /// Whether raft has ticked recently. If not, the process was paused or the raft actor hangs,
-    /// and another leader may have been elected unnoticed.
-    pub fn ticks(&self, heartbeat: Duration) -> bool {
-        let silent = self.now().0.saturating_sub(self.raft.ticked.load(Ordering::Acquire));
-        u128::from(silent) <= u128::from(TICKS_MISSED_MAX) * heartbeat.as_millis()
+    pub fn confirmation(&self) -> Confirmation {
+        *self.raft.confirmation.borrow()
+    }
+
+    pub fn set_confirmation(&self, confirmation: Confirmation) {
+        self.raft.confirmation.send_replace(confirmation);
+    }
+
+    /// Confirms the current term, for tests in which no raft actor runs.
+    #[cfg(test)]
+    pub fn confirm_for_ever(&self) {
+        self.set_confirmation(Confirmation { term: self.term(), began: Uptime(u64::MAX) });
+    }
+
+    /// Waits until there is a confirmation for which `fits` returns true.
+    pub async fn confirmation_that(&self, fits: impl Fn(&Confirmation) -> bool) {
+        let mut confirmations = self.raft.confirmation.subscribe();
+        drop(confirmations.wait_for(fits).await.expect("`self` has the sender"));
     }
 
     /// The number of entries that are committed but not applied. If there are too many, the member
