@@ -24,6 +24,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
+use engine_shared::refresh::FOLIO_BYTES_MAX;
 
 use crate::check::{self, CheckStats, PageSet};
 use crate::checksums::log::ChecksumLog;
@@ -42,8 +43,9 @@ use crate::version::{Bucket, Snapshot, Version, read_buckets};
 /// integers.
 const SKIP_BELOW: u64 = 1 << 62;
 
-/// The most bytes that a scrub or [`Committer::add_checksums`] reads at once.
-const SLICE_BYTES: u64 = 1 << 20;
+/// The most bytes that a scrub or [`Committer::add_checksums`] reads at once. A smaller slice
+/// would evict the pages that the scrub has just read for its neighbour.
+const SLICE_BYTES: u64 = FOLIO_BYTES_MAX;
 
 /// A file doubles in size up to this many bytes, and then grows in steps of this size.
 const GROW_BYTES: u64 = 16 << 20;

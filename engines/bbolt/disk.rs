@@ -3,15 +3,14 @@
 use std::fmt;
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io;
-use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 
 use engine_api::EngineError;
 use engine_shared::file_id::FileId;
 use engine_shared::files::write_parts;
+use engine_shared::refresh::evict;
 use engine_shared::write_back::WriteBack;
-use rustix::fs::{Advice, fadvise};
 
 /// An open file that this process alone writes.
 pub(crate) trait Disk: Send + Sync {
@@ -151,8 +150,7 @@ impl Disk for OsFile {
     }
 
     fn evict(&self, at: u64, bytes: u64) {
-        // The call is only a hint, so errors are ignored.
-        let _ = fadvise(&self.file, at, NonZeroU64::new(bytes), Advice::DontNeed);
+        evict(&self.file, at..at + bytes);
     }
 
     fn write_at(&self, parts: &[&[u8]], at: u64) -> io::Result<()> {

@@ -76,7 +76,7 @@ use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, s
 use engine_shared::long_keys::LongKeys;
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::{ALONE, Changes, RECLAIM_RATE, ReclaimLock, reclaim_rate};
-use engine_shared::refresh::refresh;
+use engine_shared::refresh::refresh_mapped;
 use engine_shared::sigbus::explain_faults;
 use parking_lot::{Mutex, RwLock};
 
@@ -343,7 +343,7 @@ impl Engine for Lmdb {
         self.store().verify_path()?;
         drop(writer);
         let path = self.store().path().to_path_buf();
-        Ok(refresh(&path, pace))
+        Ok(refresh_mapped(&path, &|bytes| self.store().unmap(bytes), pace))
     }
 }
 

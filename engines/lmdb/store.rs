@@ -3,7 +3,7 @@
 use std::borrow::Cow;
 use std::fs::{self, File};
 use std::io::{self, Write};
-use std::ops::{Bound, ControlFlow};
+use std::ops::{Bound, ControlFlow, Range};
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,6 +14,7 @@ use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
 use engine_shared::file_id::FileId;
 use engine_shared::files::{failed, private_file, remove_if_there};
 use engine_shared::free_space::explain_short_write;
+use engine_shared::mapping::Mapping;
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
 use heed::{
@@ -40,7 +41,7 @@ const LOCK_BYTES: usize = (READERS_MAX as usize + 2) * 64;
 /// meta page.
 const PAGE_HEADER: usize = 16;
 /// The position of the flags in a page header, and the flag of a meta page.
-const FLAGS: std::ops::Range<usize> = 10..12;
+const FLAGS: Range<usize> = 10..12;
 const IS_META: u16 = 0x08;
 
 /// The number of meta pages. They are the first pages of the file, and are written alternately.
@@ -72,6 +73,8 @@ pub(crate) struct Store {
     tables: [Rows; Table::ALL.len()],
     path: PathBuf,
     file: File,
+    /// LMDB's map of the file, if it could be found.
+    mapping: Option<Mapping>,
     /// The number of commits that have started to write their meta page. See [`Store::read`].
     begun: AtomicU64,
 }
@@ -234,7 +237,8 @@ impl Store {
         }
         let file = env.try_clone_inner_file().map_err(|error| translate("open", path, error))?;
         let tables = open_tables(&env).map_err(|error| translate("open", path, error))?;
-        Ok(Store { env, tables, path: path.to_path_buf(), file, begun: AtomicU64::new(0) })
+        let mapping = find_mapping(&env).map_err(|error| translate("open", path, error))?;
+        Ok(Store { env, tables, path: path.to_path_buf(), file, mapping, begun: AtomicU64::new(0) })
     }
 
     pub(crate) fn path(&self) -> &Path {
@@ -244,6 +248,14 @@ impl Store {
     /// Verifies that the path still refers to the open file.
     pub(crate) fn verify_path(&self) -> Result<(), EngineError> {
         FileId::of(&self.file, &self.path)?.verify(&self.path)
+    }
+
+    /// Takes these bytes of the file out of the page tables, until they are read again.
+    pub(crate) fn unmap(&self, bytes: Range<u64>) {
+        if let Some(mapping) = &self.mapping {
+            // SAFETY: `env` keeps its map at the same addresses, because it is never resized.
+            unsafe { mapping.release(bytes) };
+        }
     }
 
     fn failed(&self, doing: &str, error: heed::Error) -> EngineError {
@@ -412,6 +424,20 @@ fn open_tables(env: &Env<WithoutTls>) -> heed::Result<[Rows; Table::ALL.len()]> 
     match opened {
         CommitOrAbort::Commit(tables) => Ok(tables),
         CommitOrAbort::Abort(()) => unreachable!("the function above commits"),
+    }
+}
+
+/// LMDB does not tell the address of its map, but the names of the tables are read from it.
+fn find_mapping(env: &Env<WithoutTls>) -> heed::Result<Option<Mapping>> {
+    let found = env.open_databases_and_commit(env.read_txn()?, |opener, read| {
+        let names = opener.open_database::<heed::types::Bytes, heed::types::Bytes>(read, None)?;
+        let first = names.map(|names| names.first(read)).transpose()?.flatten();
+        let mapping = first.and_then(|(name, _)| Mapping::around(name));
+        Ok::<_, heed::Error>(CommitOrAbort::<Database<'_, (), ()>, _>::Abort(mapping))
+    })?;
+    match found {
+        CommitOrAbort::Abort(mapping) => Ok(mapping),
+        CommitOrAbort::Commit(_) => unreachable!("the function above aborts"),
     }
 }
 

@@ -5,6 +5,7 @@
 //! - [`file_id`] detects that an open file was deleted or replaced.
 //! - [`reclaim`] defragments an engine by copying its rows to a new file, while commits continue.
 //! - [`refresh`] makes a scrub (an integrity scan) read from the disk, not from the page cache.
+//! - [`mapping`] releases the mapped pages of a file, so that they can be refreshed.
 //! - [`replace`] preserves the owner, mode and symlinks of a file that is replaced.
 //! - [`long_keys`] stores keys that exceed an engine's key size limit.
 //! - [`scope`] tells whether a crash happened inside an engine.
@@ -25,6 +26,7 @@ pub mod file_id;
 pub mod files;
 pub mod free_space;
 pub mod long_keys;
+pub mod mapping;
 pub mod poison;
 pub mod reclaim;
 pub mod refresh;

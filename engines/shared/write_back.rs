@@ -322,7 +322,7 @@ pub fn forget(file: &File) {
     unsafe { libc::posix_fadvise(file.as_raw_fd(), 0, 0, libc::POSIX_FADV_DONTNEED) };
 }
 
-fn write_and_wait(file: &File, chunk: Range<u64>) {
+pub(crate) fn write_and_wait(file: &File, chunk: Range<u64>) {
     const WRITE_AND_WAIT: libc::c_uint = libc::SYNC_FILE_RANGE_WAIT_BEFORE
         | libc::SYNC_FILE_RANGE_WRITE
         | libc::SYNC_FILE_RANGE_WAIT_AFTER;

@@ -1,6 +1,9 @@
-//! A disk that a test can fill.
+//! A disk that a test can fill, freeze or damage.
 
 use std::cell::Cell;
+use std::fs::File;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
@@ -12,7 +15,11 @@ thread_local! {
 }
 
 /// A file system in memory, for as long as this lives.
-pub struct Tmpfs(PathBuf);
+pub struct Tmpfs {
+    at: PathBuf,
+    /// The file behind the loop device, if there is one.
+    image: Option<File>,
+}
 
 impl Tmpfs {
     /// Mounts a file system of this size; `None`, and a recorded skip, if this process may not
@@ -25,17 +32,26 @@ impl Tmpfs {
     /// Like [`Tmpfs::mount`], for the file system `kind` in a temporary file. `flags` are those of
     /// `mke2fs`.
     pub fn mount_ext(at: &Path, megabytes: u64, kind: &str, flags: &[&str]) -> Option<Self> {
-        if !(Need::Full.is_met() && Need::Program("mke2fs").is_met()) {
+        Tmpfs::mount_image(at, megabytes, "mke2fs", &[&["-b4096", "-t", kind], flags].concat())
+    }
+
+    /// Like [`Tmpfs::mount_ext`], for XFS, which needs at least 300 MB.
+    pub fn mount_xfs(at: &Path, megabytes: u64) -> Option<Self> {
+        Tmpfs::mount_image(at, megabytes, "mkfs.xfs", &["-bsize=4096"])
+    }
+
+    fn mount_image(at: &Path, megabytes: u64, mkfs: &'static str, flags: &[&str]) -> Option<Self> {
+        if !(Need::Full.is_met() && Need::Program(mkfs).is_met()) {
             return None;
         }
-        // The loop device keeps the file until the unmount.
+        // The loop device and this value keep the file, so it needs its name only for the mount.
         let image = tempfile::NamedTempFile::new().unwrap();
         image.as_file().set_len(megabytes << 20).unwrap();
-        let mut make = Command::new("mke2fs");
-        make.args(["-q", "-b4096", "-t", kind]).args(flags).arg(image.path());
-        let made = make.output().unwrap();
+        let made = Command::new(mkfs).arg("-q").args(flags).arg(image.path()).output().unwrap();
         assert!(made.status.success(), "{made:?}");
-        Tmpfs::mount_with(at, &["-o", "loop", image.path().to_str().unwrap()])
+        let mut disk = Tmpfs::mount_with(at, &["-o", "loop", image.path().to_str().unwrap()])?;
+        disk.image = Some(image.into_file());
+        Some(disk)
     }
 
     fn mount_with(at: &Path, args: &[&str]) -> Option<Self> {
@@ -50,7 +66,7 @@ impl Tmpfs {
             return None;
         }
         MOUNTS.set(MOUNTS.get() + 1);
-        Some(Tmpfs(at.to_path_buf()))
+        Some(Tmpfs { at: at.to_path_buf(), image: None })
     }
 
     /// Whether the calling test has one mounted.
@@ -60,14 +76,32 @@ impl Tmpfs {
 
     /// Lets all writes to an ext file system hang, until the result is dropped.
     pub fn freeze(&self) -> Frozen<'_> {
-        let status = Command::new("fsfreeze").arg("--freeze").arg(&self.0).status().unwrap();
+        let status = Command::new("fsfreeze").arg("--freeze").arg(&self.at).status().unwrap();
         assert!(status.success(), "{status}");
         Frozen(self)
     }
 
+    /// Flips a bit of the file at `path` on the loop device, as a failing disk would. The file's
+    /// cached pages stay as they are.
+    pub fn flip_on_device(&self, path: &Path, at: u64) {
+        const FIBMAP: libc::Ioctl = 1;
+        const BLOCK_BYTES: u64 = 4096;
+        let file = File::open(path).unwrap();
+        // A later writeback would undo the damage.
+        file.sync_all().unwrap();
+        let mut block = libc::c_int::try_from(at / BLOCK_BYTES).unwrap();
+        // SAFETY: the descriptor is open, and the call reads and writes one `c_int`.
+        let result = unsafe { libc::ioctl(file.as_raw_fd(), FIBMAP, &raw mut block) };
+        assert!(result == 0 && block > 0, "{} has no block at byte {at}", path.display());
+        let (image, mut byte) = (self.image.as_ref().expect("it has a loop device"), [0]);
+        let at = block as u64 * BLOCK_BYTES + at % BLOCK_BYTES;
+        image.read_exact_at(&mut byte, at).unwrap();
+        image.write_all_at(&[byte[0] ^ 1], at).unwrap();
+    }
+
     pub fn resize(&self, megabytes: u64) {
         let size = format!("remount,size={megabytes}m");
-        let status = Command::new("mount").args(["-o", &size]).arg(&self.0).status().unwrap();
+        let status = Command::new("mount").args(["-o", &size]).arg(&self.at).status().unwrap();
         assert!(status.success(), "{status}");
     }
 }
@@ -76,7 +110,7 @@ pub struct Frozen<'a>(&'a Tmpfs);
 
 impl Drop for Frozen<'_> {
     fn drop(&mut self) {
-        Command::new("fsfreeze").arg("--unfreeze").arg(&self.0.0).status().ok();
+        Command::new("fsfreeze").arg("--unfreeze").arg(&self.0.at).status().ok();
     }
 }
 
@@ -84,6 +118,6 @@ impl Drop for Tmpfs {
     fn drop(&mut self) {
         MOUNTS.set(MOUNTS.get() - 1);
         // Lazily, should a process still have files there; a failure cannot be helped.
-        Command::new("umount").arg("-l").arg(&self.0).status().ok();
+        Command::new("umount").arg("-l").arg(&self.at).status().ok();
     }
 }

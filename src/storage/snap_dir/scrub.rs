@@ -69,6 +69,10 @@ impl SnapDir {
     /// `Io` for I/O errors that do not indicate damage.
     pub fn scrub_db(&self, index: u64, pace: &mut Pace<'_>) -> Result<Option<String>, SnapError> {
         let path = self.dir.join(db_name(index));
+        // The cached pages would hide damage on disk. The read below reports a failure to open.
+        if let Ok(file) = self.disk.open(&path, OpenMode::Read) {
+            file.forget();
+        }
         Ok(match self.db_is_intact(index, pace) {
             Ok(true) => None,
             Ok(false) => Some(format!("database {}: {}", path.display(), BboltError::Changed)),

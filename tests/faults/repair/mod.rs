@@ -10,6 +10,7 @@
 //! ```
 
 mod accepted;
+mod block_device;
 mod copies;
 mod faults;
 mod matrix;

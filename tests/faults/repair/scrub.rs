@@ -7,7 +7,7 @@ use super::*;
 use crate::kit::process::{self, Daemon, Setup, runtime};
 use crate::kit::rig;
 
-const FOUND: &str = "scrub found damage";
+pub(super) const FOUND: &str = "scrub found damage";
 const FINISHED: &str = "finished scrub";
 const OFTEN: &str = "--scrub-interval=100ms";
 
@@ -17,7 +17,7 @@ fn metric(daemon: &Daemon, name: &str) -> f64 {
 }
 
 /// Waits until a whole scrub that began after this call has left all files sound.
-fn scrubbed(daemon: &Daemon) {
+pub(super) fn scrubbed(daemon: &Daemon) {
     let count = || daemon.log_text().matches(FINISHED).count();
     let before = count();
     process::wait_for("a scrub", || {
