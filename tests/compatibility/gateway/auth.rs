@@ -6,6 +6,7 @@ use serde_json::{Value, json};
 
 use crate::compatibility::gateway::http::{Answer, post, refusal, request, send};
 use crate::compatibility::gateway::socket::watches_with;
+use crate::kit::deadlines::LONG_TTL;
 use crate::kit::server::{Kind, Member, subjects};
 
 async fn ask(member: &Member, path: &str, token: Option<&str>, body: Value) -> Answer {
@@ -98,6 +99,34 @@ async fn a_setting_serves_the_member_list_and_nothing_else_without_a_login() {
             {
                 assert_ne!(ask(&member, path, token, json!({})).await.status, 200, "{path}");
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn only_patroni_gets_a_keep_alive_that_needs_a_new_login_refused_with_status_200() {
+    let member = Member::start(Kind::Memory).await;
+    let root = guarded(&member).await;
+    let (lease, leased) = (json!({"ID": 7, "TTL": LONG_TTL}), json!({"key": "YQ==", "lease": 7}));
+    assert_eq!(ask(&member, "/v3/lease/grant", Some(&root), lease).await.status, 200);
+    assert_eq!(ask(&member, "/v3/kv/put", Some(&root), leased).await.status, 200);
+    let user = login(&member, "u", "up").await;
+    for (agent, call, statuses) in [
+        ("Patroni/4.1.0 Python/3.11.2 Linux", "keepalive", [200, 200, 403]),
+        ("Patroni/3.0.2 Python/3.11.2 Linux", "keepalive", [400, 200, 403]),
+        ("Patroni/4.1.0 Python/3.11.2 Linux", "revoke", [400, 401, 403]),
+        ("curl/7.88.1", "keepalive", [400, 401, 403]),
+    ] {
+        for (token, status) in [None, Some("nonsense.1"), Some(&user)].into_iter().zip(statuses) {
+            let mut request = request(&member, Method::POST, &format!("/v3/lease/{call}"));
+            if let Some(token) = token {
+                request = request.header("authorization", token);
+            }
+            let request = request.header("user-agent", agent).body(Full::from(r#"{"ID":7}"#));
+            let answer = send(&member, request.unwrap()).await;
+            assert_eq!(answer.status, status, "{agent} {call} {token:?}");
+            let body = answer.json();
+            assert!(body["result"].is_null() && !body["error"].is_null(), "{answer:?}");
         }
     }
 }

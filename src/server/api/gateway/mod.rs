@@ -8,6 +8,7 @@
 mod body;
 mod header_case;
 mod metadata;
+mod patroni;
 mod reply;
 mod routes;
 pub mod websocket;
@@ -97,7 +98,12 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
         response.extensions_mut().extend(spellings);
         return response;
     }
-    gateway.handle(request).await
+    let renewal = patroni::Renewal::of(&request);
+    let mut response = gateway.handle(request).await;
+    if let Some(renewal) = renewal {
+        *response.status_mut() = renewal.status(response.status());
+    }
+    response
 }
 
 /// Redirects `/v3` to `/v3/`, as Go's server does. The status makes the client keep its method.
