@@ -5,19 +5,22 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::Path;
 use std::process::Command;
+use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::cells::{Cell, Knows};
-use super::journal::{Entries, Journal, Time};
+use super::journal::{Entries, Journal, Time, now};
 use super::kubernetes::Kubernetes;
 use super::markers::Markers;
 use super::observer::Observer;
 use super::patroni::Patroni;
-use super::program::Program;
+use super::program::{Api, Program};
 use crate::kit::Process;
+use crate::kit::deck::Deck;
+use crate::kit::login::password;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
 use crate::kit::rig::{TIMEOUT, wait_for};
@@ -38,8 +41,18 @@ enum Running {
     Patroni(Patroni),
 }
 
+/// How a program proves who it is.
+#[derive(Clone, Default)]
+pub struct Credentials {
+    /// The user as which a library or Patroni logs in. A library finds it in `APP_USER`, and its
+    /// password in `APP_PASSWORD`.
+    pub user: Option<&'static str>,
+    /// The CA that signs the certificate of kube-apiserver, if the members have TLS.
+    pub deck: Option<Rc<Deck>>,
+}
+
 /// The command of a library's application, which is in the folder `programs`.
-fn library(cell: &Cell, endpoints: &[String]) -> Command {
+fn library(cell: &Cell, endpoints: &[String], user: Option<&str>) -> Command {
     let folder = cell.program.folder();
     let python = folder.join("venv/bin/python");
     let (program, before, after): (_, &[&str], &[&str]) = match cell.program {
@@ -58,6 +71,9 @@ fn library(cell: &Cell, endpoints: &[String]) -> Command {
     let mut command = Command::new(program);
     // The environment of this process must not name a proxy or change a default.
     command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
+    if let Some(user) = user {
+        command.env("APP_USER", user).env("APP_PASSWORD", password(user));
+    }
     command.current_dir(folder).args(before).arg(cell.name()).arg(endpoints.join(",")).args(after);
     command
 }
@@ -65,6 +81,19 @@ fn library(cell: &Cell, endpoints: &[String]) -> Command {
 impl Application {
     /// Starts the program of a cell whose fault strikes `member`.
     pub async fn start(cell: Cell, cluster: &Cluster, member: Node, logs: &Path) -> Application {
+        let user = (cell.program.api() == Api::V3WithLogin).then_some("root");
+        Application::start_with(&Credentials { user, deck: None }, cell, cluster, member, logs)
+            .await
+    }
+
+    pub async fn start_with(
+        credentials: &Credentials,
+        cell: Cell,
+        cluster: &Cluster,
+        member: Node,
+        logs: &Path,
+    ) -> Application {
+        let user = credentials.user;
         let nodes = match cell.knows {
             Knows::One => vec![member],
             Knows::Others => others(member),
@@ -75,13 +104,16 @@ impl Application {
         let journal = Journal::new(logs.join(format!("{}.journal", cell.name())));
         let running = match cell.program {
             Program::KubeApiserver => {
-                Running::Kubernetes(Box::new(Kubernetes::start(cluster, journal.clone()).await))
+                let deck = credentials.deck.clone().unwrap_or_else(|| Rc::new(Deck::new()));
+                Running::Kubernetes(Box::new(
+                    Kubernetes::start(cluster, deck, journal.clone()).await,
+                ))
             }
             Program::Patroni(..) => {
-                Running::Patroni(Patroni::start(&cell, &endpoints, journal.clone()).await)
+                Running::Patroni(Patroni::start(&cell, &endpoints, user, journal.clone()).await)
             }
             _ => Running::Library {
-                _process: Process::spawn(library(&cell, &endpoints), journal.path()),
+                _process: Process::spawn(library(&cell, &endpoints, user), journal.path()),
             },
         };
         Application { cell, journal, running }
@@ -89,6 +121,10 @@ impl Application {
 
     pub fn patroni(&self) -> Option<&Patroni> {
         if let Running::Patroni(patroni) = &self.running { Some(patroni) } else { None }
+    }
+
+    pub fn patroni_mut(&mut self) -> Option<&mut Patroni> {
+        if let Running::Patroni(patroni) = &mut self.running { Some(patroni) } else { None }
     }
 
     /// Reads the journal until `is_done` or the end of `patience`, and returns its last content.
@@ -116,6 +152,15 @@ impl Application {
             let left = observer.time_to_live(key).await;
             assert!(left.is_some_and(|(_, seconds)| seconds > 0), "{key} has no lease");
         }
+    }
+
+    /// Waits for calls that begin from now on, and succeed.
+    pub async fn makes_calls(&self, patience: Duration) -> Result<(), String> {
+        let since = now();
+        let entries = self.read_until(patience, |it| it.has_succeeded_since(since)).await;
+        let errors = entries.calls.values().filter_map(|it| Some((it.began, it.error.as_ref()?)));
+        let last = errors.max().map_or("no call has ended", |(_, error)| error);
+        entries.has_succeeded_since(since).then_some(()).ok_or(last.to_owned())
     }
 
     /// Lets the application make its large puts, and waits for their end.

@@ -93,6 +93,8 @@ impl Cell {
 /// The releases of Patroni that `scripts/install-parity-programs` installs.
 pub const PATRONI_3_0: &str = "3.0.2";
 pub const PATRONI_4_0: &str = "4.0.4";
+/// The last release that needs the JSON errors of etcd 3.5.
+pub const PATRONI_4_1_0: &str = "4.1.0";
 pub const PATRONI_4_1: &str = "4.1.6";
 
 /// The cells of one run are next to each other.

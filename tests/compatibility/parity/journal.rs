@@ -82,6 +82,11 @@ impl Journal {
 }
 
 impl Entries {
+    /// Whether several calls that began after `since` have succeeded.
+    pub fn has_succeeded_since(&self, since: Time) -> bool {
+        self.calls.values().filter(|call| call.began > since && call.has_succeeded()).count() >= 5
+    }
+
     pub fn parse(text: &str) -> Entries {
         let mut entries = Entries::default();
         // The last line may still be incomplete.

@@ -19,7 +19,7 @@ pub struct Kubernetes {
     /// They are written through the API server, which knows nothing of other keys.
     pub markers: Markers,
     _tasks: JoinSet<()>,
-    _deck: Deck,
+    _deck: Rc<Deck>,
 }
 
 /// Updates a map if there is a `value`, and reads it otherwise.
@@ -45,12 +45,15 @@ async fn make_calls(api: Rc<ApiServer>, journal: Journal) {
 }
 
 impl Kubernetes {
-    pub async fn start(cluster: &Cluster, journal: Journal) -> Kubernetes {
-        let deck = Deck::new();
+    pub async fn start(cluster: &Cluster, deck: Rc<Deck>, journal: Journal) -> Kubernetes {
         let api = Rc::new(ApiServer::start(cluster, &deck, &[]).await);
-        api.ok("POST", "/api/v1/namespaces", Some(&json!({"metadata": {"name": "test"}}))).await;
-        api.ok("POST", MAPS, Some(&json!({"metadata": {"name": "key"}}))).await;
-        let marker = api.ok("POST", MAPS, Some(&json!({"metadata": {"name": "marker"}}))).await;
+        for (path, name) in [("/api/v1/namespaces", "test"), (MAPS, "key"), (MAPS, "marker")] {
+            let object = json!({"metadata": {"name": name}});
+            let (status, body) = api.request("POST", path, Some(&object)).await;
+            // After a restart, the object exists.
+            assert!(matches!(status, 201 | 409), "{name}: {status} {body}");
+        }
+        let marker = api.ok("GET", &format!("{MAPS}/marker"), None).await;
         let mut watch = api.watch(MAPS, version(&marker)).await;
         journal.say("holds watch");
 

@@ -20,7 +20,7 @@ use tokio::time::sleep;
 use super::application::Application;
 use super::cells::{Cell, Knows, PATRONI_4_1};
 use super::fault::Fault;
-use super::journal::{Entries, Time, now};
+use super::journal::{Entries, now};
 use super::observer::Observer;
 use super::patroni::Mode;
 use super::program::Program::{self, *};
@@ -98,10 +98,6 @@ async fn all_show(
     }
 }
 
-fn has_succeeded_since(entries: &Entries, since: Time) -> bool {
-    entries.calls.values().filter(|call| call.began > since && call.has_succeeded()).count() >= 5
-}
-
 #[test]
 #[ignore = "a long run of docs/parity.md"]
 fn programs_carry_on_after_a_block_and_after_a_lost_right() {
@@ -143,7 +139,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
         // it again. The others have to keep their watches, locks and sessions.
         let carry_on = async |after: &str| {
             let since = now();
-            all_show(&applications, after, |_, entries| has_succeeded_since(entries, since)).await;
+            all_show(&applications, after, |_, entries| entries.has_succeeded_since(since)).await;
             let libraries = applications.iter().filter(|it| it.patroni().is_none());
             let verdicts =
                 join_all(libraries.clone().map(|it| it.verdicts(&observer, &markers, TIMEOUT)));
@@ -198,7 +194,7 @@ fn programs_carry_on_after_a_block_and_after_a_lost_right() {
             let is_stale = it.cell.program == KubeApiserver
                 && Some(entries.markers.len()) == events
                 && !entries.lost.contains_key("watch");
-            has_succeeded_since(entries, since) && !is_stale
+            entries.has_succeeded_since(since) && !is_stale
         })
         .await;
         fs::write(logs.join("member.log"), cluster.members[0].log_text()).unwrap();

@@ -17,6 +17,7 @@ mod program;
 mod regressions;
 mod run;
 mod server;
+mod swap;
 mod table;
 
 use std::env;

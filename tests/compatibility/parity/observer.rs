@@ -10,7 +10,7 @@ use tonic::{Response, Status};
 
 use super::markers::Markers;
 use crate::kit::deadlines::ATTEMPT;
-use crate::kit::login::{Session, secure};
+use crate::kit::login::{Session, password, secure};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
 use crate::kit::rig::{TIMEOUT, wait_for};
@@ -27,21 +27,39 @@ async fn answer<T>(call: impl Future<Output = Result<Response<T>, Status>>) -> R
 
 impl Observer {
     pub fn new(cluster: &Cluster) -> Observer {
-        let session = |node| {
-            let endpoint = Endpoint::from_shared(cluster.client_url(node)).unwrap();
-            Session::nobody(Api::new(endpoint.connect_lazy()))
+        let connector = cluster.options.secure.as_ref().and_then(|secure| secure.client.clone());
+        let session = |node: Node| {
+            // The connector decides about TLS, not the URL.
+            let url = format!("http://127.0.0.1:{}", cluster.members[node].client_port);
+            let endpoint = Endpoint::from_shared(url).unwrap();
+            Session::nobody(Api::new(match connector.clone() {
+                Some(connector) => endpoint.connect_with_connector_lazy(connector),
+                None => endpoint.connect_lazy(),
+            }))
         };
         Observer((0..cluster.members.len()).map(session).collect())
     }
 
     /// Turns authentication on, and goes on as root.
     pub async fn require_login(&mut self) {
-        let api = self.0[0].api.clone();
-        secure(api.clone(), &[]).await;
-        let root = Session::of(api, "root").await;
+        secure(self.0[0].api.clone(), &[]).await;
+        self.log_in(0).await;
+    }
+
+    /// Goes on with a new token of root, which `node` issues.
+    pub async fn log_in(&mut self, node: Node) {
+        let request = pb::AuthenticateRequest { name: "root".into(), password: password("root") };
+        let auth = &self.0[node].api.auth;
+        let log_in = || async { answer(auth.clone().authenticate(request.clone())).await };
+        let token = wait_for("a login", log_in).await.token;
         for session in &mut self.0 {
-            *session = root.at(session.api.clone());
+            *session = Session::with_token(session.api.clone(), &token);
         }
+    }
+
+    /// Sets the password of `user` anew, which ends its simple tokens.
+    pub async fn renew_password(&self, user: &str) {
+        self.0[0].change_password(user, &password(user)).await.unwrap();
     }
 
     async fn status(&self, node: Node) -> Result<pb::StatusResponse, String> {

@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use nix::sys::signal::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -18,6 +19,7 @@ use super::cells::Cell;
 use super::journal::Journal;
 use super::program::Program;
 use crate::kit::Process;
+use crate::kit::login::password;
 use crate::kit::ports::free_port;
 use crate::kit::rig::wait_for;
 
@@ -27,6 +29,8 @@ pub const LOOP_WAIT: Duration = Duration::from_secs(10);
 const NOBODY: u32 = 65534;
 /// What Patroni logs after each renewal.
 const RENEWED: &str = "the leader with the lock";
+/// What Patroni logs when a member refuses its list of members.
+const NO_LIST: &str = "Failed to get list of machines";
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Mode {
@@ -56,10 +60,11 @@ pub fn postgresql() -> Option<PathBuf> {
 struct Home {
     dir: TempDir,
     is_of_nobody: bool,
+    release: &'static str,
 }
 
 impl Home {
-    fn new(installed: &Path, release: &str) -> Home {
+    fn new(installed: &Path, release: &'static str) -> Home {
         let dir = tempfile::tempdir().unwrap();
         let mut copy = Command::new("cp");
         copy.args(["-R", "--preserve=timestamps", "libraries", release]).arg(dir.path());
@@ -70,7 +75,7 @@ impl Home {
             give.args(["-R", &format!("{NOBODY}:{NOBODY}")]).arg(dir.path());
             assert!(give.status().unwrap().success());
         }
-        Home { dir, is_of_nobody }
+        Home { dir, is_of_nobody, release }
     }
 
     fn write(&self, name: &str, text: &str) {
@@ -88,6 +93,19 @@ impl Home {
             command.uid(NOBODY).gid(NOBODY);
         }
         command
+    }
+
+    /// Runs a Python that finds this release of Patroni, with an empty `log`.
+    fn python(&self, args: &[&str], log: &Path) -> Process {
+        let (dir, release) = (self.dir.path().display(), self.release);
+        let mut command = self.command(Path::new("/usr/bin/python3"));
+        command.env("PYTHONPATH", format!("{dir}/{release}:{dir}/libraries")).arg("-S").args(args);
+        fs::write(log, "").unwrap();
+        Process::spawn(command, log)
+    }
+
+    fn start_patroni(&self, log: &Path) -> Process {
+        self.python(&["-m", "patroni", "patroni.yml"], log)
     }
 }
 
@@ -108,22 +126,35 @@ impl Drop for Home {
 pub struct Patroni {
     _checks: JoinSet<()>,
     process: Process,
-    _home: Home,
+    home: Home,
+    settings: Value,
     port: u16,
     /// The endpoint that the fault will strike.
     endpoint: String,
     postgresql_started: Value,
 }
 
-fn configuration(scope: &str, mode: Mode, endpoints: &[String], port: u16, home: &Path) -> Value {
+fn configuration(
+    scope: &str,
+    mode: Mode,
+    endpoints: &[String],
+    user: Option<&str>,
+    port: u16,
+    home: &Path,
+) -> Value {
     let store = if mode == Mode::V2 { "etcd" } else { "etcd3" };
     let hosts: Vec<&str> = endpoints.iter().map(|url| url.trim_start_matches("http://")).collect();
+    let mut access = json!({"hosts": hosts});
+    if let Some(user) = user {
+        access["username"] = user.into();
+        access["password"] = password(user).into();
+    }
     let api = format!("127.0.0.1:{port}");
     let database = format!("127.0.0.1:{}", free_port());
     json!({
         "scope": scope,
         "name": "primary",
-        store: {"hosts": hosts},
+        store: access,
         "restapi": {"listen": api, "connect_address": api},
         // A synced initdb would delay the members of other tests on the same disk.
         "bootstrap": {"dcs": {"failsafe_mode": mode == Mode::Failsafe}, "initdb": ["no-sync"]},
@@ -182,7 +213,12 @@ fn selected(process: &Process) -> Result<String, String> {
 
 impl Patroni {
     /// Starts Patroni on the first of `endpoints`, and waits until it is the primary.
-    pub async fn start(cell: &Cell, endpoints: &[String], journal: Journal) -> Patroni {
+    pub async fn start(
+        cell: &Cell,
+        endpoints: &[String],
+        user: Option<&str>,
+        journal: Journal,
+    ) -> Patroni {
         let Program::Patroni(release, mode) = cell.program else { unreachable!("it is Patroni") };
         let home = Home::new(&cell.program.folder(), release);
         let dir = home.dir.path();
@@ -190,22 +226,16 @@ impl Patroni {
         let port = free_port();
         // Patroni picks one of the members at random, so it is started until it picks that one.
         let mut attempts = 0..50;
-        let process = loop {
+        let (process, settings) = loop {
             let attempt = attempts.next().expect("Patroni never picks the first endpoint");
             let scope = format!("{}-{attempt}", cell.name());
-            home.write(
-                "patroni.yml",
-                &configuration(&scope, mode, endpoints, port, dir).to_string(),
-            );
-            let mut command = home.command(Path::new("/usr/bin/python3"));
-            command.env("PYTHONPATH", format!("{0}/{release}:{0}/libraries", dir.display()));
-            command.args(["-S", "-m", "patroni", "patroni.yml"]);
-            fs::write(&log, "").unwrap();
-            let process = Process::spawn(command, &log);
+            let settings = configuration(&scope, mode, endpoints, user, port, dir);
+            home.write("patroni.yml", &settings.to_string());
+            let process = home.start_patroni(&log);
             let picked =
                 wait_for("Patroni to pick a member", || async { selected(&process) }).await;
             if picked == endpoints[0] {
-                break process;
+                break (process, settings);
             }
         };
         let status = wait_for("Patroni to be the primary", || async {
@@ -221,11 +251,35 @@ impl Patroni {
         Patroni {
             _checks: checks,
             process,
-            _home: home,
+            home,
+            settings,
             port,
             endpoint: endpoints[0].clone(),
             postgresql_started: status["postmaster_start_time"].clone(),
         }
+    }
+
+    /// Stops Patroni as its service manager would, and starts it with the same file and database.
+    pub async fn restart(&mut self, log: &Path) {
+        self.process.signal(Signal::SIGTERM);
+        self.process.wait().await;
+        self.process = self.home.start_patroni(log);
+    }
+
+    /// Runs `patronictl list` with `endpoint` as its only host, and returns whether that member has
+    /// given it the list of members. If not, the tool would try for ever.
+    pub async fn tool_finds_members(&self, endpoint: &str, log: &Path) -> bool {
+        let mut settings = self.settings.clone();
+        settings["etcd3"]["hosts"] = json!([endpoint.trim_start_matches("http://")]);
+        self.home.write("patronictl.yml", &settings.to_string());
+        let args = ["-c", "from patroni.ctl import ctl; ctl()", "-c", "patronictl.yml", "list"];
+        let mut tool = self.home.python(&args, log);
+        wait_for("patronictl to end or to be refused", || {
+            let (has_listed, log) = (tool.ended().is_some_and(|it| it.success()), tool.log());
+            let is_refused = log.contains(NO_LIST);
+            std::future::ready(if has_listed || is_refused { Ok(!is_refused) } else { Err(log) })
+        })
+        .await
     }
 
     /// Makes Patroni renew its lock now, and every [`LOOP_WAIT`] from now on. The request changes

@@ -72,7 +72,7 @@ impl Ctl {
     }
 
     /// The exit code, the output and the errors. The test's tasks go on meanwhile.
-    async fn run(&self, line: &str) -> (i32, String, String) {
+    pub async fn run(&self, line: &str) -> (i32, String, String) {
         let mut command = Command::new(BINARY);
         command.env_clear().arg("ctl").args(&self.0).args(line.split(' '));
         let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();

@@ -132,12 +132,11 @@ func (a *application) burst() {
 
 func main() {
 	mode := strings.Join(os.Args[3:], " ")
-	config := clientv3.Config{Endpoints: strings.Split(os.Args[2], ",")}
-	if mode == "login" {
-		config.Username = "root"
-		config.Password = "root-secret"
-	}
-	client, err := clientv3.New(config)
+	client, err := clientv3.New(clientv3.Config{
+		Endpoints: strings.Split(os.Args[2], ","),
+		Username:  os.Getenv("APP_USER"),
+		Password:  os.Getenv("APP_PASSWORD"),
+	})
 	check(err)
 	a := &application{name: os.Args[1], client: client}
 	deadline := 10 * time.Second

@@ -2,6 +2,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 
 import io.etcd.jetcd.ByteSequence;
 import io.etcd.jetcd.Client;
+import io.etcd.jetcd.ClientBuilder;
 import io.etcd.jetcd.KV;
 import io.etcd.jetcd.Watch;
 import io.etcd.jetcd.lease.LeaseKeepAliveResponse;
@@ -29,7 +30,12 @@ final class Main {
 
   private Main(String name, String endpoints) {
     this.name = name;
-    client = Client.builder().endpoints(endpoints.split(",")).build();
+    ClientBuilder builder = Client.builder().endpoints(endpoints.split(","));
+    String user = System.getenv("APP_USER");
+    if (user != null) {
+      builder.user(bytes(user)).password(bytes(System.getenv("APP_PASSWORD")));
+    }
+    client = builder.build();
     kv = client.getKVClient();
   }
 

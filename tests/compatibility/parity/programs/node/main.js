@@ -7,7 +7,9 @@ import { Etcd3 } from "etcd3";
 const LEASE_SECONDS = 30;
 
 const [name, endpoints] = process.argv.slice(2);
-const client = new Etcd3({ hosts: endpoints.split(",") });
+const { APP_USER: username, APP_PASSWORD: password } = process.env;
+const auth = username && password ? { username, password } : undefined;
+const client = new Etcd3({ hosts: endpoints.split(","), auth });
 let calls = 0;
 
 /**

@@ -7,6 +7,8 @@ import time
 from collections.abc import Callable
 
 LEASE_SECONDS = 30
+USER = os.environ.get("APP_USER")
+PASSWORD = os.environ.get("APP_PASSWORD")
 
 Request = Callable[[], object]
 

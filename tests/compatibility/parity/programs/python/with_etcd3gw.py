@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 
 from etcd3gw.client import Etcd3Client
 
-from application import LEASE_SECONDS, run, say
+from application import LEASE_SECONDS, PASSWORD, USER, run, say
 
 
 def report(events: Iterable[Mapping[str, Any]]) -> None:
@@ -21,6 +21,11 @@ def main() -> None:
     name = sys.argv[1]
     host, port = urlsplit(sys.argv[2]).netloc.split(":")
     client = Etcd3Client(host, int(port))
+    if USER:
+        # The library has no login, so its users put a token into its session.
+        login = {"name": USER, "password": PASSWORD}
+        answer = client.post(client.get_url("/auth/authenticate"), json=login)
+        client.session.headers["Authorization"] = answer["token"]
     lock = client.lock(name, ttl=LEASE_SECONDS)
     if not lock.acquire():
         sys.exit("the lock is taken")

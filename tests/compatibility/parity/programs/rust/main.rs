@@ -3,9 +3,10 @@
 //!
 //! Arguments: NAME ENDPOINT[,ENDPOINT...]
 
+use std::env;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use etcd_client::{Client, Error, LockOptions, WatchStream};
+use etcd_client::{Client, ConnectOptions, Error, LockOptions, WatchStream};
 use tokio::time::{interval, sleep};
 
 const LEASE: Duration = Duration::from_secs(30);
@@ -75,10 +76,14 @@ async fn call(mut client: Client, key: String, number: u64) {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Error> {
-    let args: Vec<String> = std::env::args().collect();
+    let args: Vec<String> = env::args().collect();
     let name = &args[1];
     let endpoints: Vec<&str> = args[2].split(',').collect();
-    let mut client = Client::connect(&endpoints, None).await?;
+    let login = env::var("APP_USER").ok().zip(env::var("APP_PASSWORD").ok());
+    let options = login.map(|(user, password)| {
+        ConnectOptions::new().with_user(user, password).with_auto_token_refresh(true)
+    });
+    let mut client = Client::connect(&endpoints, options).await?;
 
     let lease = client.lease_grant(LEASE.as_secs().cast_signed(), None).await?.id();
     tokio::spawn(keep_alive(client.clone(), lease));
