@@ -82,6 +82,7 @@ pub fn recover_member(
     if initial_log.is_some() {
         return Ok(found);
     }
+    force_new_cluster::drop_unfinished(&mut found.recovered, found.machine.applied());
     let file = LineageFile::new(storage.disk.clone(), &config.member.data_dir);
     if config.cluster.force_new {
         let amount = config.extra().force_new_cluster_bump_amount;
@@ -222,7 +223,7 @@ mod tests {
 
     use super::*;
     use crate::actors::test_support::put;
-    use crate::assembly::installer;
+    use crate::assembly::{installer, restore_node};
 
     const AMOUNT: i64 = 1000;
 
@@ -305,6 +306,27 @@ mod tests {
         assert!(!is_bumped(&start(&disk, &config(false), None).unwrap()));
         assert!(is_bumped(&start(&disk, &config(true), None).unwrap()));
         assert!(is_bumped(&start(&disk, &config(false), None).unwrap()));
+    }
+
+    /// The crash has kept some or all of the removals, and lost the hard state behind them.
+    #[test]
+    fn half_of_a_forced_start_is_never_committed() {
+        for kept in [1, 2] {
+            let disk = survivor();
+            let RecoveredMember { mut log, mut recovered, machine, member_id, .. } =
+                start(&disk, &config(false), None).unwrap();
+            let forced =
+                force_new_cluster::rewrite(&mut recovered, &machine.members, Index(0), member_id);
+            log.append(&forced.unwrap()[..kept], None).unwrap();
+            log.close().unwrap();
+
+            for _ in 0..2 {
+                let mut found = start(&disk, &config(false), None).unwrap();
+                let status = restore_node(&config(false), &mut found, 0).unwrap().status();
+                assert_eq!((status.commit, status.last_index), (Index(3), Index(5)), "{kept}");
+            }
+            assert!(is_bumped(&start(&disk, &config(true), None).unwrap()));
+        }
     }
 
     fn is_due(disk: &MemDisk, has_flag: bool) -> bool {

@@ -4,6 +4,7 @@
 use quorate_core::apply::StateMachine;
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership};
 use quorate_core::raft::confchange;
+use quorate_core::raft::restart::{self, Origin};
 use quorate_core::repair::bump::PendingBump;
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::raftpb;
@@ -14,6 +15,24 @@ use super::BootstrapError;
 
 /// The fallback peer URL for a member that is missing from its own log.
 const UNKNOWN_PEER_URL: &str = "http://localhost:2380";
+
+/// Drops what an interrupted `--force-new-cluster` has left at the end of the recovered entries, so
+/// that it never commits. The WAL keeps these entries until the next append overwrites them.
+pub(crate) fn drop_unfinished(recovered: &mut RecoveredWal, applied: Index) {
+    let commit = recovered.hard_state.commit.max(applied.0);
+    let uncommitted = recovered.entries.iter().filter(|entry| entry.index > commit);
+    let count = restart::unfinished_changes(uncommitted.map(Origin::of));
+    if count > 0 {
+        recovered.entries.truncate(recovered.entries.len() - count);
+        recovered.last_index -= count as u64;
+        tracing::warn!(
+            "first-index" = recovered.last_index + 1,
+            count,
+            "dropped membership changes that a crash had cut short. If they are those of \
+             --force-new-cluster, start this member with that flag again"
+        );
+    }
+}
 
 /// Returns the membership at the end of the log: `membership`, the state at `applied`, plus the
 /// later conf changes in `entries`.

@@ -22,7 +22,7 @@ use quorate_storage::repair::DamagedDir;
 use quorate_storage::wal::{self, InspectedWal, RecoveredWal, WalError, WalOptions};
 
 use crate::bootstrap::BootstrapError;
-use crate::bootstrap::force_new_cluster::drop_removals;
+use crate::bootstrap::force_new_cluster::{drop_removals, drop_unfinished};
 use crate::peer::client::{self, CallError, Dialer};
 use crate::peer::cluster_info::peer_urls;
 
@@ -138,6 +138,7 @@ impl StoppedCopy {
         let (mut log, mut old) = inspected.open(WalOptions { prepare_ahead: false, ..options })?;
         let known = old.end().term.max(Term(old.hard_state.term)).max(reached);
         let rollback = AcceptedRollback::new(self.id, known, unix_ms);
+        drop_unfinished(&mut old, Index(0));
         let changed = drop_removals(&mut old.entries, old.hard_state.commit, self.id)?;
         let mut entries = old.entries.split_off(changed.unwrap_or(old.entries.len()));
         let (term, index) = (rollback.term.0, old.last_index + 1);
