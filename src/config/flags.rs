@@ -231,7 +231,7 @@ pub const FLAGS: &[Flag] = &[
     flag("max-txn-ops", Group::Member, Key::Same, |c| Slot::Uint(&mut c.limits.max_txn_ops), "Maximum number of operations in a transaction."),
     flag("max-request-bytes", Group::Member, Key::Same, |c| Slot::Uint(&mut c.limits.max_request_bytes), "Maximum size of a request that goes through raft, in bytes. Raise it for large values."),
     flag("max-concurrent-streams", Group::Member, Key::Same, |c| Slot::Uint32(&mut c.listen.max_concurrent_streams), "Maximum number of HTTP/2 streams per client connection; 0 and the default, which mean no limit in etcd, stand for 16384."),
-    flag("grpc-keepalive-min-time", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_min_time), "A client that pings more often than this is disconnected."),
+    flag("grpc-keepalive-min-time", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_min_time), "A client that pings more often than this is disconnected, whether or not it has calls under way."),
     flag("grpc-keepalive-interval", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_interval), "Idle time after which a client is pinged; 0 never pings."),
     flag("grpc-keepalive-timeout", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_timeout), "How long to wait for the reply to a ping before closing the connection; 0 never closes it."),
     flag("socket-reuse-port", Group::Member, Key::At("socket-options.reuse-port"), |c| Slot::Bool(&mut c.listen.reuse_port), "Set SO_REUSEPORT on listeners, so that several processes can share a port."),

@@ -22,9 +22,9 @@ fn programs() -> Vec<String> {
 }
 
 #[test]
-fn pings_without_a_stream_end_the_connection() {
+fn early_pings_without_a_stream_end_the_connection() {
     for program in &programs() {
-        let server = Setup::of(program, &[]).start();
+        let server = Setup::of(program, &["--grpc-keepalive-min-time=1h"]).start();
         let mut raw = Raw::connect(server.client);
         for _ in 0..3 {
             raw.ping();
@@ -35,23 +35,34 @@ fn pings_without_a_stream_end_the_connection() {
     }
 }
 
+/// Pings at the configured pace, and then too often.
+fn ping_at_the_limit(program: &str, has_stream: bool) {
+    let server = Setup::of(program, &["--grpc-keepalive-min-time=100ms"]).start();
+    let mut raw = Raw::connect(server.client);
+    if has_stream {
+        raw.open_watch(1);
+    }
+    for _ in 0..8 {
+        raw.ping();
+        raw.wait_pong();
+        // The test is about this pace.
+        std::thread::sleep(Duration::from_millis(120));
+    }
+    // The first of these is in time.
+    raw.send(&frame(PING, 0, 0, &[1; 8]).repeat(4));
+    raw.assert_sent_away();
+}
+
 #[test]
 fn pings_with_a_stream_may_come_as_often_as_configured() {
     needs::require!(Slow);
-    for program in &programs() {
-        let server = Setup::of(program, &["--grpc-keepalive-min-time=100ms"]).start();
-        let mut raw = Raw::connect(server.client);
-        raw.open_watch(1);
-        for _ in 0..8 {
-            raw.ping();
-            raw.wait_pong();
-            // The test is about this pace.
-            std::thread::sleep(Duration::from_millis(120));
-        }
-        // The first of these is in time.
-        raw.send(&frame(PING, 0, 0, &[1; 8]).repeat(4));
-        raw.assert_sent_away();
-    }
+    programs().iter().for_each(|program| ping_at_the_limit(program, true));
+}
+
+/// etcd allows an idle client one ping in two hours.
+#[test]
+fn an_idle_client_may_ping_as_often_as_a_busy_one() {
+    ping_at_the_limit(BINARY, false);
 }
 
 #[test]

@@ -2,9 +2,10 @@
 //! or SETTINGS frames.
 //!
 //! hyper acknowledges HTTP/2 pings without counting them. A [`Guard`] sits below hyper and reads
-//! the frame headers in both directions, to enforce gRPC's keepalive policy as etcd's server does:
-//! docs/internals/etcd/api.md, "Limits". It keeps the nine-byte header of a frame and skips the
-//! payload. It recognises HTTP/1 connections by their first bytes and leaves them alone.
+//! the frame headers in both directions, to enforce gRPC's keepalive policy
+//! (docs/internals/etcd/api.md, "Limits"). Unlike etcd, it lets an idle client ping as often as a
+//! busy one. It keeps the nine-byte header of a frame and skips the payload. It recognises HTTP/1
+//! connections by their first bytes and leaves them alone.
 //!
 //! The guard also rewrites requests that etcd serves and hyper would refuse, see `http2_authority`.
 //! The rewrite happens in place. Only a header block that is split across reads is copied, and
@@ -27,7 +28,6 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashSet;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
@@ -35,7 +35,7 @@ pub use self::flow::SendState;
 use self::flow::{Pause, WindowUpdates};
 use crate::http2_frames::{
     ACK, CONTINUATION, DATA, END_HEADERS, END_STREAM, Frames, GOAWAY, HEADERS, PAYLOAD_MAX, PING,
-    Protocol, RST_STREAM, SETTINGS, WINDOW_UPDATE, frame,
+    Protocol, SETTINGS, WINDOW_UPDATE, frame,
 };
 use crate::{http2_authority, http2_limits};
 
@@ -46,24 +46,14 @@ pub struct Rules {
     pub handshake: Duration,
     /// The timeout for an HTTP/2 request's headers, from their first byte to their last.
     pub headers: Duration,
-    /// `None` if pings are not counted.
-    pub ping_interval: Option<PingInterval>,
-}
-
-/// The minimum interval between pings.
-#[derive(Clone, Copy, Debug)]
-pub struct PingInterval {
-    /// The minimum interval while a stream is open.
-    pub open: Duration,
-    /// The minimum interval while no stream is open.
-    pub idle: Duration,
+    /// The minimum interval between pings, whether or not a stream is open. `None` if pings are
+    /// not counted.
+    pub ping_interval: Option<Duration>,
 }
 
 /// gRPC's default for the minimum interval between pings.
 pub const PING_INTERVAL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The minimum interval between pings while no stream is open, when pings serve no purpose.
-pub const IDLE_PING_INTERVAL: Duration = Duration::from_secs(2 * 3600);
 /// The number of early pings that are tolerated.
 const STRIKES_MAX: u32 = 2;
 /// The maximum burst of SETTINGS frames. gRPC libraries send a few dozen while they size their
@@ -73,9 +63,6 @@ const SETTINGS_BURST: u32 = 200;
 const SETTINGS_INTERVAL: Duration = Duration::from_millis(20);
 /// How long a client has to read the GOAWAY before the connection is closed.
 const LEAVE_TIME: Duration = Duration::from_secs(1);
-/// The maximum number of open streams that the guard tracks. It only needs to know whether a
-/// connection is idle.
-const STREAMS_MAX: usize = 1 << 16;
 
 /// The number of requests after which reading pauses so that hyper dispatches them. Requests do not
 /// count against any memory budget until they are dispatched.
@@ -150,7 +137,6 @@ struct ConnectionState {
     /// Whether the server is between HEADERS and the last CONTINUATION, where no other frame is
     /// allowed.
     in_headers: bool,
-    open: FxHashSet<u32>,
     last_stream: u32,
     pings: Pings,
     settings: SettingsRate,
@@ -174,7 +160,7 @@ struct ConnectionState {
 impl ConnectionState {
     /// Inspects bytes from the client, and returns whether they break a rule. If they end in a
     /// partial HEADERS payload, that payload is copied to `held`.
-    fn read(&mut self, bytes: &mut [u8], ping_interval: Option<PingInterval>) -> bool {
+    fn read(&mut self, bytes: &mut [u8], ping_interval: Option<Duration>) -> bool {
         let preface = self.protocol.detect(bytes);
         if self.protocol != Protocol::Http2 {
             return false;
@@ -193,18 +179,10 @@ impl ConnectionState {
             }
             match frame.kind {
                 HEADERS => {
-                    if frame.stream > self.last_stream {
-                        self.last_stream = frame.stream;
-                        if self.open.len() < STREAMS_MAX {
-                            self.open.insert(frame.stream);
-                        }
-                    }
+                    self.last_stream = self.last_stream.max(frame.stream);
                     if self.rewrite(frame.flags, bytes) {
                         break;
                     }
-                }
-                RST_STREAM => {
-                    self.open.remove(&frame.stream);
                 }
                 WINDOW_UPDATE if frame.stream == 0 => self.window.begin(bytes),
                 DATA if frame.flags & END_STREAM == 0 => self.data_frames += 1,
@@ -212,12 +190,10 @@ impl ConnectionState {
                     self.broken = Some(TOO_MANY_SETTINGS)
                 }
                 PING if frame.flags & ACK == 0
-                    && let Some(interval) = ping_interval =>
+                    && let Some(interval) = ping_interval
+                    && self.pings.ping(Instant::now(), interval) =>
                 {
-                    let interval = if self.open.is_empty() { interval.idle } else { interval.open };
-                    if self.pings.ping(Instant::now(), interval) {
-                        self.broken = Some(TOO_MANY_PINGS);
-                    }
+                    self.broken = Some(TOO_MANY_PINGS)
                 }
                 _ => {}
             }
@@ -254,22 +230,16 @@ impl ConnectionState {
 
     /// Inspects bytes that were written to the client.
     fn written(&mut self, bytes: &[u8]) {
-        let ConnectionState { written, in_headers, open, pings, exceeded, .. } = self;
+        let ConnectionState { written, in_headers, pings, exceeded, .. } = self;
         written.feed(bytes, |frame, payload| match frame.kind {
             DATA | HEADERS => {
                 pings.answered = true;
                 if frame.kind == HEADERS {
                     *in_headers = frame.flags & END_HEADERS == 0;
                 }
-                if frame.flags & END_STREAM != 0 {
-                    open.remove(&frame.stream);
-                }
             }
             GOAWAY => *exceeded = http2_limits::exceeded_limit(payload),
             CONTINUATION => *in_headers = frame.flags & END_HEADERS == 0,
-            RST_STREAM => {
-                open.remove(&frame.stream);
-            }
             _ => {}
         });
     }
@@ -296,7 +266,7 @@ enum GoAwayState {
 /// A connection that enforces [`Rules`].
 pub struct Guard<IO> {
     io: IO,
-    ping_interval: Option<PingInterval>,
+    ping_interval: Option<Duration>,
     headers: Duration,
     observed: ConnectionState,
     /// The number of the last header block for which the deadline was set.
@@ -326,7 +296,6 @@ impl<IO: AsyncRead + AsyncWrite + Unpin> Guard<IO> {
                 read: Frames::default(),
                 written: Frames::default(),
                 in_headers: false,
-                open: FxHashSet::default(),
                 last_stream: 0,
                 pings: Pings::default(),
                 settings: SettingsRate::default(),

@@ -6,7 +6,7 @@ use crate::http2_frames::{Frame, PREFACE};
 const RULES: Rules = Rules {
     handshake: Duration::from_millis(50),
     headers: Duration::from_millis(50),
-    ping_interval: Some(PingInterval { open: Duration::from_secs(5), idle: IDLE_PING_INTERVAL }),
+    ping_interval: Some(Duration::from_secs(5)),
 };
 
 /// Runs `work` with a paused clock, which advances only when all tasks are idle. With a real clock,
@@ -106,7 +106,7 @@ fn read(seen: &mut ConnectionState, bytes: &[u8]) -> bool {
 }
 
 #[test]
-fn streams_are_open_from_headers_to_the_servers_last_word() {
+fn the_last_stream_and_the_end_of_a_header_block_are_known() {
     block_on(async {
         let mut seen = observed();
         assert!(!read(&mut seen, &PREFACE[..10]) && !read(&mut seen, &PREFACE[10..]));
@@ -114,15 +114,10 @@ fn streams_are_open_from_headers_to_the_servers_last_word() {
         read(&mut seen, &frame(HEADERS, END_HEADERS, 3, b"x"));
         read(&mut seen, &frame(HEADERS, END_HEADERS | END_STREAM, 3, b"trailers"));
         read(&mut seen, &frame(HEADERS, END_HEADERS, 5, b"x"));
-        assert_eq!(seen.open.len(), 3);
         seen.written(&frame(HEADERS, 0, 1, b"x"));
         assert!(!seen.between_frames(), "the header block goes on");
         seen.written(&frame(CONTINUATION, END_HEADERS, 1, b"x"));
         assert!(seen.between_frames());
-        seen.written(&frame(DATA, END_STREAM, 1, b"x"));
-        seen.written(&frame(RST_STREAM, 0, 3, &[0; 4]));
-        read(&mut seen, &frame(RST_STREAM, 0, 5, &[0; 4]));
-        assert!(seen.open.is_empty());
         assert_eq!(seen.last_stream, 5);
     });
 }
@@ -251,7 +246,7 @@ fn authorities_are_rewritten_however_they_are_cut() {
         ]) {
             let (received, guard) = through(&sent, cuts.clone(), room).await;
             assert_eq!(received, expected, "cut at {cuts:?}, read by {room}");
-            assert_eq!(guard.observed.open.len(), 4);
+            assert_eq!(guard.observed.blocks, 4);
             assert!(guard.observed.pings.last.is_some());
             assert!(guard.observed.read.at_boundary());
         }

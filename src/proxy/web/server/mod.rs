@@ -10,7 +10,7 @@ use hyper::body::{Body as _, Incoming};
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use quorate_net::connection_guard::{Guard, PingInterval, Rules};
+use quorate_net::connection_guard::{Guard, Rules};
 use quorate_net::http2_limits;
 use quorate_net::tls::Handshakes;
 use quorate_net::write_coalescing::coalesce_writes;
@@ -30,7 +30,7 @@ const HEADER_TIMEOUT: Duration = Duration::from_secs(300);
 const RULES: Rules = Rules {
     handshake: HEADER_TIMEOUT,
     headers: HEADER_TIMEOUT,
-    ping_interval: Some(PingInterval { open: Duration::ZERO, idle: Duration::ZERO }),
+    ping_interval: Some(Duration::ZERO),
 };
 
 /// Where a request comes from, and which thread serves it.

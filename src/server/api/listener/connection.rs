@@ -24,9 +24,7 @@ use crate::admission::memory_budget::{Account, Charge, CloseMode};
 use crate::admission::request_charge::{CONNECTION_WINDOW, STREAM_WINDOW};
 use crate::admission::window_memory::WindowMemory;
 use crate::socket::{AcceptedConnection, ConnectionScoped, Stream};
-use quorate_net::connection_guard::{
-    Guard, IDLE_PING_INTERVAL, PING_INTERVAL_DEFAULT, PingInterval, Rules,
-};
+use quorate_net::connection_guard::{Guard, PING_INTERVAL_DEFAULT, Rules};
 
 /// The timeout for the headers of an HTTP/1.1 request.
 const HTTP1_HEAD_TIMEOUT: Duration = Duration::from_secs(300);
@@ -113,14 +111,10 @@ fn http_builder(
 
 /// Returns the timeouts and ping limits that the port's `Guard` enforces.
 fn rules(served: &ListenerServices, options: &Options, tls: bool) -> Rules {
-    let ping_interval = if tls && served.http.is_some() {
-        PingInterval { open: TLS_PING_INTERVAL, idle: TLS_PING_INTERVAL }
-    } else {
-        let open = match options.keepalive_min_time {
-            Duration::ZERO => PING_INTERVAL_DEFAULT,
-            set => set,
-        };
-        PingInterval { open, idle: IDLE_PING_INTERVAL }
+    let ping_interval = match options.keepalive_min_time {
+        _ if tls && served.http.is_some() => TLS_PING_INTERVAL,
+        Duration::ZERO => PING_INTERVAL_DEFAULT,
+        set => set,
     };
     Rules {
         handshake: options.handshake_timeout(),

@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate_net::connection_guard::{Guard, IDLE_PING_INTERVAL, PingInterval, Rules};
+use quorate_net::connection_guard::{Guard, PING_INTERVAL_DEFAULT, Rules};
 use quorate_net::receive_window::{Memory, ReceiveWindow};
 use tokio::io::{AsyncRead, AsyncReadExt, ReadBuf};
 
@@ -18,7 +18,7 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const RULES: Rules = Rules {
     handshake: Duration::from_secs(60),
     headers: Duration::from_secs(60),
-    ping_interval: Some(PingInterval { open: IDLE_PING_INTERVAL, idle: IDLE_PING_INTERVAL }),
+    ping_interval: Some(PING_INTERVAL_DEFAULT),
 };
 
 /// Gives its bytes `step` at a time, then ends.
