@@ -532,3 +532,7 @@ quorate:
   # Serve the member list to any client while authentication is on (docs/operations/migration.md).
   # Risk: with true, whoever reaches the client port learns the names, IDs and URLs of the members.
   member-list-without-login: false
+
+  # Let gRPC clients of `proxy` act as the user that the proxy's certificate names (docs/proxies.md).
+  # Risk: with true, whoever reaches the proxy has that user's rights, without a login.
+  proxy-allow-cert-common-name: false

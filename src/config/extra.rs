@@ -33,6 +33,8 @@ pub struct Extra {
     pub limits_file: PathBuf,
     /// Whether any client may list the members while authentication is on.
     pub member_list_without_login: bool,
+    /// Whether the v3 clients of `--proxy` act as the user that its certificate names.
+    pub proxy_allow_cert_common_name: bool,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
     /// Whether a deployer for etcd manages the member, which changes some defaults.
@@ -90,6 +92,7 @@ impl Default for Extra {
             hold_cluster_version: false,
             limits_file: PathBuf::new(),
             member_list_without_login: false,
+            proxy_allow_cert_common_name: false,
             recheck_watches: true,
             under_deployer: false,
             is_called_etcd: false,

@@ -375,6 +375,7 @@ pub const FLAGS: &[Flag] = &[
     flag("recheck-watches", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().recheck_watches), "Send a watch no events once its user may no longer read its keys, and cancel it after 30s; false checks only new watches, as etcd does."),
     flag("under-deployer", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().under_deployer), "Use the defaults for a member that kubeadm, an operator or the like manages: --hold-cluster-version=true and --auto-repair-empty=false. A refused start is logged as fatal only if the data is damaged. It also counts beside --config-file."),
     flag("member-list-without-login", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().member_list_without_login), "Serve the member list to any client while authentication is on, as older releases of etcd do. It shows the names, IDs and URLs of the members."),
+    flag("proxy-allow-cert-common-name", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().proxy_allow_cert_common_name), "Let gRPC clients of --proxy act as the user that the proxy's certificate names. Whoever reaches the proxy then has that user's rights."),
 ];
 
 #[cfg(test)]

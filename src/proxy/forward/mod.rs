@@ -6,6 +6,7 @@
 
 mod calls;
 mod endpoints;
+mod identity;
 mod lookup;
 mod metrics;
 mod pages;
@@ -62,6 +63,8 @@ pub struct Settings {
     pub peer_tls: quorate_net::tls::Client,
     /// The TLS settings for client URLs.
     pub security: Security,
+    /// Whether gRPC clients without a login act as the user that the certificate in `security` names.
+    pub lends_certificate: bool,
     /// How long an endpoint is skipped after a failure.
     pub failure_wait: Duration,
     /// How often the member list is refreshed.
@@ -119,6 +122,7 @@ impl Settings {
             }
             None => self.peer_urls.clone(),
         };
+        identity::report(&self.security.cert, self.lends_certificate);
         let threads = Threads::start()?;
         let files = allow_many_files();
         let proxy = self.proxy(threads.count())?;
@@ -185,6 +189,7 @@ impl Settings {
             dialer,
             clients: (0..threads).map(|_| Mutex::default()).collect(),
             is_readonly: self.is_readonly,
+            withholds_name: !self.lends_certificate && !self.security.cert.as_os_str().is_empty(),
             failure_wait: self.failure_wait,
             origins: self.origins.clone(),
             metrics: Metrics::default(),

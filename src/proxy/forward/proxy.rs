@@ -13,7 +13,7 @@ use quorate_client::Dialer;
 use super::calls::Clients;
 use super::endpoints::Endpoints;
 use super::metrics::Metrics;
-use super::read_only;
+use super::{identity, read_only};
 use crate::web::RequestBody;
 use crate::web::body::Body;
 use crate::web::http1_client::Http1Client;
@@ -38,6 +38,8 @@ pub(super) struct Inner {
     /// The gRPC clients of each thread.
     pub(super) clients: Vec<Mutex<Clients>>,
     pub(super) is_readonly: bool,
+    /// Whether members have to ignore the name in the proxy's certificate.
+    pub(super) withholds_name: bool,
     pub(super) failure_wait: Duration,
     pub(super) origins: Option<BTreeSet<String>>,
     pub(super) metrics: Metrics,
@@ -98,7 +100,10 @@ impl Drop for PendingRequest<'_> {
 }
 
 impl Service for Proxy {
-    async fn answer(&self, request: Request<RequestBody>, origin: Origin) -> Response<Body> {
+    async fn answer(&self, mut request: Request<RequestBody>, origin: Origin) -> Response<Body> {
+        if self.0.withholds_name {
+            identity::withhold_name(request.headers_mut());
+        }
         match is_grpc(&request) {
             true => self.0.call(request, origin).await.unwrap_or_else(|status| status.response()),
             // This future is boxed, because it would enlarge the future of every gRPC call.

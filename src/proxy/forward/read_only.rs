@@ -25,6 +25,8 @@ pub(super) enum Content {
 
 fn verdict(method: Option<Rpc>) -> Verdict {
     match method {
+        // A snapshot has every key and the hash of every password.
+        Some(Rpc::Snapshot) => Verdict::Refuse,
         Some(method) if method.is_read_only() => Verdict::Pass,
         // Users have to log in before they can read.
         Some(Rpc::Authenticate) => Verdict::Pass,
@@ -116,7 +118,12 @@ mod tests {
     fn what_reads_may_pass() {
         assert_eq!(grpc("/etcdserverpb.KV/Range"), Verdict::Pass);
         assert_eq!(grpc("/etcdserverpb.KV/Txn"), Verdict::Look(Content::Txn));
-        for path in ["/etcdserverpb.KV/Put", "/etcdserverpb.Lease/LeaseKeepAlive", "/x/Y"] {
+        for path in [
+            "/etcdserverpb.KV/Put",
+            "/etcdserverpb.Maintenance/Snapshot",
+            "/etcdserverpb.Lease/LeaseKeepAlive",
+            "/x/Y",
+        ] {
             assert_eq!(grpc(path), Verdict::Refuse, "{path}");
         }
         assert_eq!(http(&Method::GET, "/v2/keys/a"), Verdict::Pass);
@@ -128,6 +135,8 @@ mod tests {
             (Method::OPTIONS, "/v2/keys"),
             (Method::POST, "/v3/kv/put"),
             (Method::PUT, "/v3/kv/range"),
+            (Method::POST, "/v3/maintenance/snapshot"),
+            (Method::POST, "/v3beta/maintenance/snapshot"),
         ] {
             assert_eq!(http(&method, path), Verdict::Refuse, "{method} {path}");
         }

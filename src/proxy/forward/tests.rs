@@ -158,6 +158,7 @@ impl Front {
             peer_urls: Vec::new(),
             peer_tls: tls.clone(),
             security: Security::default(),
+            lends_certificate: false,
             failure_wait: TIMEOUT,
             refresh_interval: TIMEOUT,
             dial_timeout: Duration::ZERO,

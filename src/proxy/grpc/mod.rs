@@ -55,6 +55,7 @@ use crate::web::status::{Status, code};
 use crate::web::upload::Upload;
 use crate::web::{ENCODING, is_grpc, reply, request_frame};
 
+pub(crate) use options::name_of;
 pub use options::{Options, OptionsError};
 pub(crate) use routes::route;
 

@@ -228,7 +228,7 @@ impl MemberTls {
 
 /// Returns the common name of the first certificate in a file. An unreadable file is reported
 /// elsewhere.
-fn name_of(path: &Path) -> Option<String> {
+pub(crate) fn name_of(path: &Path) -> Option<String> {
     common_name(&CertificateDer::from_pem_file(path).ok()?)
 }
 

@@ -25,8 +25,8 @@ pub struct ClientCert {
 #[derive(Clone, Debug)]
 pub struct VerifiedUser(pub Arc<str>);
 
-/// The metadata key that marks a call from the JSON gateway. The certificate of such a call is the
-/// gateway's, not the user's.
+/// The metadata key that marks a call from the JSON gateway or from `--proxy`. The certificate of
+/// such a call is theirs, not the user's.
 pub static FROM_GATEWAY: HeaderName = HeaderName::from_static("grpcgateway-accept");
 
 static TOKEN: HeaderName = HeaderName::from_static("token");

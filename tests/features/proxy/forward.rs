@@ -31,12 +31,16 @@ pub async fn before(member: &Member, flags: &[&str]) -> Front {
 }
 
 fn post(to: SocketAddr, path: &str, body: &str) -> Http {
+    send(to, "POST", path, body)
+}
+
+pub fn send(to: SocketAddr, method: &str, path: &str, body: &str) -> Http {
     use std::io::{Read, Write};
     let mut stream = std::net::TcpStream::connect(to).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let head = format!(
-        "POST {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n"
     );
     write!(stream, "{head}\r\n{body}").unwrap();
     let mut answer = String::new();
@@ -140,6 +144,9 @@ async fn a_read_only_proxy_changes_nothing() {
     assert_eq!(post(front.address, "/v3/kv/range", r#"{"key":"aw=="}"#).status, 200);
     let refused = post(front.address, "/v3/kv/put", r#"{"key":"aw=="}"#);
     assert_eq!((refused.status, &*refused.body), (501, ""));
+    let snapshot = api.maintenance.snapshot(pb::SnapshotRequest {}).await;
+    assert_eq!(snapshot.unwrap_err().code(), Code::Unimplemented);
+    assert_eq!(post(front.address, "/v3/maintenance/snapshot", "{}").status, 501);
     assert_eq!(http(front.address, "DELETE", "/v2/keys/k", &[]).status, 501);
     assert_eq!(revision(member.api().range(get("k")).await.unwrap().header), written);
 }

@@ -1,6 +1,6 @@
 //! Tests the proxies and the gateway, in front of Quorate and etcd members.
 
-mod forward;
+pub mod forward;
 mod gateway;
 mod grpc;
 mod headers;

@@ -32,7 +32,8 @@ pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
     let headers = origin.metadata.as_ref();
     member.limits().fast_failover
         && headers.contains_key(&CLIENT_VERSION)
-        && !headers.contains_key(&FROM_GATEWAY)
+        // A JSON client does not, but `--proxy` marks the gRPC calls that it relays in the same way.
+        && headers.get(&FROM_GATEWAY).is_none_or(|accepted| accepted == "application/grpc")
         // An internal call is never refused, because its outer call may already have had an effect.
         && origin.extensions.get::<InternalCall>().is_none()
 }

@@ -4,6 +4,7 @@
 mod cluster;
 mod gateway;
 mod pages;
+mod proxy;
 
 use pki::{Files, Issued, Leaf};
 use quorate_proto::authpb::UserAddOptions;

@@ -1,0 +1,32 @@
+//! Keeps members from taking the proxy's certificate for the identity of its clients.
+//!
+//! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot refuse
+//! such a certificate as the gRPC proxy does, because v2 clients of etcd's proxy rely on it.
+
+use std::path::Path;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+
+use crate::grpc::name_of;
+
+/// Marks a request as relayed. etcd and Quorate then ignore the name in the certificate for v3
+/// calls, as they do for their own JSON gateway, and a token still counts. The v2 API ignores the
+/// mark.
+pub(super) fn withhold_name(headers: &mut HeaderMap) {
+    const RELAYED: HeaderName = HeaderName::from_static("grpcgateway-accept");
+    headers.insert(RELAYED, HeaderValue::from_static("application/grpc"));
+}
+
+/// Tells the operator which clients act as the user that `cert` names.
+pub(super) fn report(cert: &Path, is_lent: bool) {
+    let Some(name) = name_of(cert) else { return };
+    let text = if is_lent {
+        "with authentication, every gRPC or v2 client without a login has the rights of the user that the \
+         proxy's certificate names. Remove --proxy-allow-cert-common-name to make gRPC clients log in"
+    } else {
+        "with authentication, v2 clients without a login have the rights of the user that the proxy's \
+         certificate names, as with etcd's proxy. gRPC clients have to log in, unless \
+         --proxy-allow-cert-common-name is set"
+    };
+    tracing::warn!("common-name" = name, path = %cert.display(), "{text}");
+}

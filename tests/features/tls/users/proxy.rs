@@ -1,0 +1,85 @@
+//! Tests `--proxy` with a certificate that names the user root, in front of Quorate and of etcd.
+
+use pki::Leaf;
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::v3lockpb::LockRequest;
+use quorate_proto::v3lockpb::lock_client::LockClient;
+use tonic::Code;
+
+use super::{api, enable};
+use crate::features::proxy::Front;
+use crate::features::proxy::forward::{proxy, send};
+use crate::features::tls::etcdctl::serve;
+use crate::kit::deck::Deck;
+use crate::kit::login::{CHEAP, Session};
+use crate::kit::process::http;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::rig::program::Program;
+use crate::kit::rig::run;
+use crate::kit::server::error;
+
+async fn member(deck: &Deck, program: Program, more: &[&str]) -> Cluster {
+    let mut args = deck.client_args();
+    args.extend(CHEAP.iter().chain(more).map(|flag| flag.to_string()));
+    serve(program, &args, deck.connector()).await
+}
+
+/// Starts a proxy that asks its clients for no certificate.
+async fn proxy_as_root(deck: &Deck, cluster: &Cluster, more: &[&str]) -> Front {
+    let root = deck.write(&deck.signer.issue(&Leaf::named("root")), "root");
+    let shown = deck.peer_args(&root);
+    let flags = ["--proxy=on"].into_iter().chain(shown.iter().map(String::as_str));
+    let flags: Vec<&str> = flags.chain(more.iter().copied()).collect();
+    let dir = tempfile::tempdir_in(deck.path()).unwrap().keep();
+    proxy(&dir, &format!("m=http://127.0.0.1:{}", cluster.members[0].peer_port), &flags).await
+}
+
+#[test]
+fn grpc_clients_get_the_rights_of_its_certificate_only_by_a_flag() {
+    run(async {
+        let deck = Deck::new();
+        for program in [Program::Quorate, Program::judge()] {
+            let cluster = member(&deck, program, &[]).await;
+            enable(api(cluster.members[0].client_port, deck.connector())).await;
+            let front = proxy_as_root(&deck, &cluster, &[]).await;
+            Session::of(front.api(), "root").await.put("b/secret", "s").await.unwrap();
+
+            let (nobody, mut api) = (Session::nobody(front.api()), front.api());
+            let refused = error(Code::InvalidArgument, "etcdserver: user name is empty");
+            assert_eq!(nobody.get("b/secret").await, Err(refused.clone()), "{program:?}");
+            assert_eq!(nobody.add_user("x", "y").await, Err(refused), "{program:?}");
+            // A member serves a lock by calls to itself, and a snapshot is a stream.
+            let lock = LockRequest { name: "b/lock".into(), lease: 0 };
+            let locked = LockClient::new(api.channel.clone()).lock(lock).await;
+            assert!(locked.unwrap_err().message().contains("user name is empty"), "{program:?}");
+            let snapshot = async {
+                api.maintenance.snapshot(pb::SnapshotRequest {}).await?.into_inner().message().await
+            };
+            assert!(snapshot.await.is_err(), "{program:?}");
+
+            let alice = Session::of(front.api(), "alice").await;
+            alice.put("a/own", "v").await.unwrap();
+            assert_eq!(alice.get("b/secret").await.unwrap_err().0, Code::PermissionDenied);
+            assert!(front.log().contains("gRPC clients have to log in"), "{}", front.log());
+
+            let lender = proxy_as_root(&deck, &cluster, &["--proxy-allow-cert-common-name"]).await;
+            let read = Session::nobody(lender.api()).get("b/secret").await;
+            assert_eq!(read, Ok(Some("s".to_owned())), "{program:?}");
+        }
+    });
+}
+
+/// etcd 3.4's proxy does the same, and applications rely on it.
+#[test]
+fn v2_clients_keep_the_rights_of_its_certificate() {
+    run(async {
+        let deck = Deck::new();
+        let cluster = member(&deck, Program::Quorate, &["--enable-v2=true"]).await;
+        let front = proxy_as_root(&deck, &cluster, &[]).await;
+        let root = r#"{"user":"root","password":"secret"}"#;
+        let added = send(front.address, "PUT", "/v2/auth/users/root", root);
+        assert_eq!(added.status, 201, "{added:?}");
+        assert_eq!(http(front.address, "PUT", "/v2/auth/enable", &[]).status, 200);
+        assert_eq!(http(front.address, "GET", "/v2/auth/users", &[]).status, 200);
+    });
+}
