@@ -103,7 +103,8 @@ impl<'a> Planner<'a> {
         // marking the plan as restricted.
         let restricted = scope.restricted && origin != Origin::File;
         let (keys, readable) = (scope.keys.clone(), scope.readable.clone());
-        let plan = Plan { base: scope.newest, restricted, keys, readable, ..Plan::default() };
+        let (base, writable) = (scope.newest, scope.writable.clone());
+        let plan = Plan { base, restricted, keys, readable, writable, ..Plan::default() };
         Planner { inspector, scope, options, origin, plan, bytes: 0, leases: HashMap::new() }
     }
 
@@ -170,7 +171,7 @@ impl<'a> Planner<'a> {
 
     /// Returns the reason to skip the change, if there is one.
     async fn obstacle(&mut self, change: &Change) -> Result<Option<Reason>, Error> {
-        if !self.scope.writable.contains(&change.key) {
+        if !self.options.is_review && !self.scope.writable.contains(&change.key) {
             return Ok(Some(Reason::ReadOnly));
         }
         // Writing a leased key can revive a lock, and deleting one takes a lock from its holder.
@@ -341,6 +342,11 @@ impl Plan {
     pub fn destructive(&self) -> impl Iterator<Item = &Change> {
         let existing = || self.changes.iter().filter(|it| it.before.is_some());
         existing().filter(|it| it.after.is_none()).chain(existing().filter(|it| it.after.is_some()))
+    }
+
+    /// Returns the changes that the plan's creator may not write. Only a review has any.
+    pub fn unwritable(&self) -> impl Iterator<Item = &Change> {
+        self.changes.iter().filter(|it| !self.writable.contains(&it.key))
     }
 
     pub fn creates(&self) -> impl Iterator<Item = &Change> {

@@ -328,6 +328,8 @@ pub struct PlanOptions {
     pub with_leases: bool,
     /// Restores an object that has a `deletionTimestamp` from the last revision without it.
     pub unmarked: bool,
+    /// Plans as a user would who may write all keys that the caller may read.
+    pub is_review: bool,
     /// The memory limit for the plan. By default 1 GiB.
     pub max_bytes: u64,
 }
@@ -364,9 +366,10 @@ pub struct Plan {
     /// written in the order of their keys.
     pub schedule: Option<crate::Schedule>,
     pub(crate) spool: Spool,
-    /// The requested keys, and the part of them that the plan's creator could read.
+    /// The requested keys, and the parts of them that the plan's creator could read and write.
     pub(crate) keys: Keys,
     pub(crate) readable: Spans,
+    pub(crate) writable: Spans,
 }
 
 #[derive(Serialize, Clone, PartialEq, Eq, Debug)]

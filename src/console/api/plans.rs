@@ -63,7 +63,7 @@ async fn plan_revert(
         source => source.load(visitor, &keys).await?,
     };
     let max_bytes = capacity(visitor) as u64;
-    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes };
+    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes, is_review: false };
     let request = inspect::RevertRequest { keys, revision, base, delete_newer, options };
     let plan = visitor.access.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
     if let Some(state) = &state {
@@ -134,7 +134,7 @@ pub async fn undo(
         keys: key.map_or(Ok(Keys::default()), |key| selected(key, prefix))?,
         first: revision.0,
         last: last.unwrap_or(revision).0,
-        options: PlanOptions { only_missing: false, with_leases, unmarked, max_bytes },
+        options: PlanOptions { with_leases, unmarked, max_bytes, ..PlanOptions::default() },
     };
     let _turn = store.turn.lock().await;
     keep(store, visitor, visitor.access.inspector().plan_undo(&request).await?, None)

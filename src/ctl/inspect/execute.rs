@@ -27,7 +27,7 @@ pub struct PlanArgs {
     exclude: Vec<OsString>,
     #[command(flatten)]
     show: ShowArgs,
-    /// Print the full diff without changing anything
+    /// Print the full diff without changing anything; this needs only the right to read
     #[arg(long)]
     pub dry_run: bool,
     /// Do not ask for confirmation
@@ -59,9 +59,9 @@ pub struct RestoreArgs {
 }
 
 impl RestoreArgs {
-    pub fn options(&self) -> PlanOptions {
+    pub fn options(&self, plan: &PlanArgs) -> PlanOptions {
         let RestoreArgs { with_leases, unmarked } = *self;
-        PlanOptions { with_leases, unmarked, ..PlanOptions::default() }
+        PlanOptions { with_leases, unmarked, is_review: plan.dry_run, ..PlanOptions::default() }
     }
 }
 
@@ -145,6 +145,13 @@ impl Execution<'_> {
         }
         tell_if_restricted(plan.restricted);
         text.warnings().for_each(tell);
+        if let Some(first) = plan.unwritable().next() {
+            tell(format_args!(
+                "Note: you could not apply this plan, because your roles may not write {} of it, such as \"{}\".",
+                counted(plan.unwritable().count() as u64, "key"),
+                first.key.escape_ascii()
+            ));
+        }
         Ok(text)
     }
 

@@ -115,6 +115,7 @@ impl ImportArgs {
             drop_leases,
             empty_values,
             prune,
+            is_review: self.plan.dry_run,
         })
     }
 

@@ -38,7 +38,7 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
     // Connect first, so that a wrong endpoint or password fails before a long replay of a backup.
     let (format, inspector) = open(globals).await?;
     let source = args.source.read(&inspector, &keys).await?;
-    let options = PlanOptions { only_missing, ..args.restore.options() };
+    let options = PlanOptions { only_missing, ..args.restore.options(&args.plan) };
     let request = RevertRequest { keys, revision: source.revision, base: 0, delete_newer, options };
     let planning = async { Ok(inspector.plan(&request, source.saved.as_ref()).await?) };
     let plan = source.interruptible(planning).await?;

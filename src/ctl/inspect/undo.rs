@@ -49,7 +49,7 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
         ..args.plan.selection(&args.keys.spelling)?
     };
     let (format, inspector) = open(globals).await?;
-    let request = UndoRequest { keys, first, last, options: args.restore.options() };
+    let request = UndoRequest { keys, first, last, options: args.restore.options(&args.plan) };
     let plan = inspector.plan_undo(&request).await?;
     let plan = inspector.select(plan, &selection).await?;
     if format != Format::Json && plan.summary == Summary::default() {

@@ -32,6 +32,8 @@ pub struct ImportRequest {
     /// Deletes every key under the prefix that is missing from the file. Keys with a lease are
     /// never changed.
     pub prune: bool,
+    /// See [`PlanOptions::is_review`].
+    pub is_review: bool,
 }
 
 struct Import<'a> {
@@ -166,7 +168,8 @@ impl Inspector {
             return Err(Error::Invalid(why.into()));
         }
         let scope = &self.scope(&Keys::default()).await?;
-        let options = PlanOptions { only_missing: request.only_missing, ..PlanOptions::default() };
+        let ImportRequest { only_missing, is_review, .. } = request;
+        let options = PlanOptions { only_missing, is_review, ..PlanOptions::default() };
         let planner = Planner::new(self, scope, Origin::File, options);
         let (sender, mut batches) = mpsc::channel(1);
         let (asked, cluster) = (request.clone(), scope.cluster);

@@ -4,7 +4,7 @@ use quorate_client::methods;
 use quorate_inspect::{Inspector, RevertRequest, Saved};
 use quorate_proto::quoratepb as pb;
 
-use super::{User, both};
+use super::{User, both, start};
 use crate::kit::deck::Deck;
 use crate::kit::rig;
 use crate::kit::rig::program::Program;
@@ -92,5 +92,44 @@ fn a_user_gets_the_part_that_their_roles_allow() {
             assert_eq!((outcome.remaining.len(), outcome.uncertain.len()), (2, 0));
             assert!(outcome.error.unwrap().contains("permission denied"));
         }
+    });
+}
+
+#[test]
+fn a_review_needs_only_the_right_to_read() {
+    rig::run(async {
+        let deck = Deck::new();
+        let cluster = start(Program::Quorate, deck.options().with(&["--bcrypt-cost=4"])).await;
+        let [root, reader] =
+            ["root", "reader"].map(|name| User::with_certificate(&cluster, &deck, name));
+        let keys = ["/app/a", "/app/b", "/app/gone", "/app-eu/a"];
+        let revision = root.put_all(&keys.map(|key| (key.into(), "old".into())), 128).await;
+        for line in [
+            "user add root:r",
+            "user add reader:r",
+            "role add review",
+            "role grant-permission review read /app --prefix",
+            "user grant-role reader review",
+            "auth enable",
+        ] {
+            root.ok(line);
+        }
+        let file = "/app/a: old\n/app/b: new\n/app/c: new\n...\n";
+        let import = "import - --format yaml --prune --yes --dry-run --exit-code --prefix";
+        for (line, code) in [
+            (format!("{import} /app/ --strict --atomic"), 8),
+            // This prefix would delete `/app-eu/a`.
+            (format!("{import} /app"), 3),
+            (format!("undo {revision} /app/ --prefix --dry-run"), 0),
+            (format!("revert /app/ --prefix --rev {} --delete-newer --dry-run", revision - 1), 0),
+        ] {
+            let [(planned, of_writer), (reviewed, of_reader)] =
+                [&root, &reader].map(|user| user.run(&line, file, code));
+            assert_eq!(reviewed, planned, "{line}");
+            let (notes, rest): (Vec<_>, Vec<_>) =
+                of_reader.lines().partition(|line| line.contains("could not apply this plan"));
+            assert_eq!((notes.len(), rest), (1, of_writer.lines().collect()), "{line}");
+        }
+        assert!(reader.run("import - --format yaml --yes", file, 7).0.contains("2 read-only"));
     });
 }
