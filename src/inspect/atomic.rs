@@ -116,7 +116,12 @@ impl Inspector {
             }
             Err(failed) if is_invalid_put(&failed.error) => {
                 self.find_conflicts(plan, ops_max, &mut done).await;
-                done.error = Some("a guard has failed, so nothing was written".into());
+                let has_leases = plan.changes.iter().any(|it| it.lease() != 0);
+                let why = match done.conflicts.is_empty() && has_leases {
+                    true => "a lease has ended since the plan",
+                    false => "a guard has failed",
+                };
+                done.error = Some(format!("{why}, so nothing was written"));
             }
             Err(failed) => {
                 done.lacks_space = failed.error.is(ServerError::NoSpace);

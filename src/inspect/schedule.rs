@@ -127,7 +127,7 @@ impl Inspector {
     }
 
     /// Decides in which transactions [`Inspector::apply`] writes `plan`, and reports what the
-    /// server would refuse for its size. The plan must not attach leases, nor change afterwards.
+    /// server would refuse for its size. The plan must not change afterwards.
     ///
     /// # Errors
     /// If the plan's temporary file cannot be read.

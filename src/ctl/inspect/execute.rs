@@ -8,7 +8,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use indicatif::ProgressBar;
-use quorate_inspect::{Change, Inspector, Keys, Outcome, Plan, PlanOptions, Risk, Selection};
+use quorate_inspect::{
+    Change, Inspector, Keys, Misfit, Outcome, Plan, PlanOptions, Risk, Selection,
+};
 use serde_json::json;
 
 use super::plan_text::{PlanText, Verb};
@@ -78,6 +80,19 @@ pub struct Execution<'a> {
     pub again_at: Option<String>,
     /// The command that exports the target state, if a compaction would discard that state.
     pub export: Option<String>,
+}
+
+/// Fits the plan to the server's limits, and returns what the server would refuse.
+pub async fn schedule(
+    inspector: &Inspector,
+    plan: &mut Plan,
+    is_atomic: bool,
+) -> Result<Vec<Misfit>, Failure> {
+    let fit = inspector.schedule(plan, is_atomic).await?;
+    if let Some(why) = &fit.unknown {
+        tell(format_args!("Warning: the plan was not checked against the server's limits: {why}"));
+    }
+    Ok(fit.misfits)
 }
 
 async fn confirm(verb: Verb, keys: usize) -> Result<(), Failure> {

@@ -9,7 +9,7 @@ use clap::Args;
 use quorate_inspect::file::{ImportRequest, Imported};
 use quorate_inspect::{Error, Plan, Selection};
 
-use super::execute::{Execution, PlanArgs};
+use super::execute::{Execution, PlanArgs, schedule};
 use super::export::FileFormat;
 use super::import_checks::{Demands, Objections};
 use super::plan_text::Verb;
@@ -145,22 +145,17 @@ impl ImportArgs {
     }
 
     /// Prints the objections that do not end this run, and returns the failure for the others.
-    fn refusal(&self, objections: Objections) -> Option<Failure> {
-        let Objections { mut refusals, unattended, warnings } = objections;
+    fn refusal(&self, mut objections: Objections) -> Option<Failure> {
+        let Objections { refusals, unattended, warnings } = &mut objections;
         warnings.iter().for_each(|why| tell(format_args!("Warning: {why}.")));
         if self.plan.yes {
-            refusals.extend(unattended);
+            refusals.append(unattended);
         } else if self.plan.dry_run {
             unattended
                 .iter()
                 .for_each(|why| tell(format_args!("Warning: --yes is refused, as {why}.")));
         }
-        let message = match &refusals[..] {
-            [] => return None,
-            [why] => why.clone(),
-            all => format!("the import is refused for these reasons:\n- {}", all.join("\n- ")),
-        };
-        Some(Failure::new(Exit::Input, message).hint("nothing was written"))
+        objections.failure(Verb::Import)
     }
 
     /// Implements `--exit-code`: fails if the store differs from the file, or if some keys could
@@ -239,10 +234,7 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
     }
     selection.exclude.extend(args.excluded(&plan, &found)?);
     let mut plan = inspector.select(plan, &selection).await?;
-    let fit = inspector.schedule(&mut plan, args.atomic).await?;
-    if let Some(why) = &fit.unknown {
-        tell(format_args!("Warning: the plan was not checked against the server's limits: {why}"));
-    }
+    let misfits = schedule(&inspector, &mut plan, args.atomic).await?;
     let execution = Execution {
         verb: if args.prune { Verb::Prune } else { Verb::Import },
         title: format!("Import of {}", counted(found.keys, "key")),
@@ -255,7 +247,7 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
     };
     let demands =
         Demands { max_deletes: args.max_deletes, strict: args.strict, atomic: args.atomic };
-    if let Some(refusal) = args.refusal(Objections::find(&demands, &plan, &found, &fit.misfits)) {
+    if let Some(refusal) = args.refusal(Objections::find(&demands, &plan, &found, &misfits)) {
         execution.show_only(&plan)?;
         return Err(refusal);
     }

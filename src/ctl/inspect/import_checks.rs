@@ -1,10 +1,12 @@
-//! Finds each reason to refuse an import, before its first write.
+//! Finds each reason to refuse an import or an atomic undo, before its first write.
 
 use bytes::Bytes;
 use quorate_inspect::file::{Imported, Overreach, Subject};
 use quorate_inspect::{ByteLimit, Misfit, Plan};
 
+use super::plan_text::Verb;
 use super::text::counted;
+use crate::failure::{Exit, Failure};
 
 /// The number of oversized keys that are named.
 const NAMED_KEYS_MAX: usize = 20;
@@ -85,6 +87,26 @@ impl Objections {
             all.check_whole(plan);
         }
         all
+    }
+
+    /// Finds what keeps a plan from being written in one transaction.
+    pub fn to_atomic(plan: &Plan, misfits: &[Misfit]) -> Self {
+        let mut all = Objections::default();
+        all.check_sizes(plan, misfits);
+        all.check_whole(plan);
+        all
+    }
+
+    /// Returns the failure for the refusals, if there are any.
+    pub fn failure(&self, verb: Verb) -> Option<Failure> {
+        let message = match &self.refusals[..] {
+            [] => return None,
+            [why] => why.clone(),
+            all => {
+                format!("the {} is refused for these reasons:\n- {}", verb.name(), all.join("\n- "))
+            }
+        };
+        Some(Failure::new(Exit::Input, message).hint("nothing was written"))
     }
 
     /// Checks that the deletes stay within what the file is about.
@@ -194,8 +216,8 @@ impl Objections {
             ));
         }
         if plan.restricted {
-            let why = "--atomic writes all or nothing, and you may not read all keys to prune: \
-                       name a prefix of your own";
+            let why = "--atomic writes all or nothing, and you may not read all keys that it \
+                       covers: name a prefix of your own";
             self.refusals.push(why.into());
         }
     }

@@ -5,7 +5,8 @@ use std::ffi::{OsStr, OsString};
 use clap::Args;
 use quorate_inspect::{Keys, Selection, Summary, UndoRequest};
 
-use super::execute::{Execution, PlanArgs, RestoreArgs, export_command};
+use super::execute::{Execution, PlanArgs, RestoreArgs, export_command, schedule};
+use super::import_checks::Objections;
 use super::plan_text::Verb;
 use super::{KeyArgs, open};
 use crate::failure::Failure;
@@ -23,6 +24,9 @@ pub struct UndoArgs {
     /// Overwrite keys even if they were modified again later
     #[arg(long)]
     overwrite_all: bool,
+    /// Write all changes in one transaction, or none
+    #[arg(long)]
+    atomic: bool,
     #[command(flatten)]
     restore: RestoreArgs,
     #[command(flatten)]
@@ -51,7 +55,7 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
     let (format, inspector) = open(globals).await?;
     let request = UndoRequest { keys, first, last, options: args.restore.options(&args.plan) };
     let plan = inspector.plan_undo(&request).await?;
-    let plan = inspector.select(plan, &selection).await?;
+    let mut plan = inspector.select(plan, &selection).await?;
     if format != Format::Json && plan.summary == Summary::default() {
         tell(format_args!("Nothing is left to undo of {}.", request.name()));
     }
@@ -65,5 +69,12 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
         again_at: None,
         export: Some(export_command(globals, &request.keys, first - 1)),
     };
+    if args.atomic {
+        let misfits = schedule(&inspector, &mut plan, true).await?;
+        if let Some(refusal) = Objections::to_atomic(&plan, &misfits).failure(Verb::Undo) {
+            execution.show_only(&plan)?;
+            return Err(refusal);
+        }
+    }
     execution.run(&inspector, &plan).await
 }

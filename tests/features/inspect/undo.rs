@@ -84,6 +84,25 @@ fn later_writes_stay_unless_they_are_chosen() {
 }
 
 #[test]
+fn an_atomic_undo_takes_one_revision_or_none() {
+    rig::run(async {
+        for cluster in both(Options::default()).await {
+            let user = User::of(&cluster);
+            let last = user.put_all(&numbered("k", 300, 8), 100).await;
+            let key = user.pairs().await.remove(0).0;
+            let changed = user.put(&key, b"later").await;
+            let undo = format!("undo 2..{last} --atomic -y");
+            user.fails(&undo, 3, "--atomic writes all or nothing, and the plan leaves out 1 key");
+            assert_eq!(user.pairs().await.len(), 300);
+
+            let outcome = &user.json(&format!("{undo} --overwrite-all"))["outcome"];
+            assert_eq!((&outcome["deleted"], &outcome["batches"]), (&300.into(), &1.into()));
+            assert_eq!(user.put(b"next", b"").await, changed + 2);
+        }
+    });
+}
+
+#[test]
 fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
     needs::require!(Slow);
     rig::run(async {
