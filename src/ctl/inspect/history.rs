@@ -92,7 +92,7 @@ impl Table<'_> {
         text
     }
 
-    /// Returns what a revision changed in a Kubernetes object.
+    /// Returns what a revision changed in a Kubernetes object or another JSON value.
     fn object(
         &self,
         revision: &Revision,
@@ -128,8 +128,8 @@ impl Table<'_> {
             ([Event { put: None, .. }], Keys::Key(_)) => String::new(),
             ([Event { key, put: Some(put) }], Keys::Key(_)) => {
                 let about = described(put.value_bytes, put.lease);
-                if let Some(object) = object {
-                    format!("(version {}, {about}, {})", put.version, object.label())
+                if let Some(label) = object.and_then(ObjectChange::label) {
+                    format!("(version {}, {about}, {label})", put.version)
                 } else if !self.args.show_secrets && is_secret(key, &put.value) {
                     format!("(version {}, {about}, {MASKED})", put.version)
                 } else {

@@ -1,4 +1,4 @@
-//! The changed fields of a Kubernetes object as text.
+//! The changed fields of a Kubernetes object, or of any other JSON value, as text.
 
 use quorate_inspect::Value;
 use quorate_inspect::kubernetes::{FieldChange, changed_fields, decode, is_secret};
@@ -11,11 +11,16 @@ use super::text::{
 
 pub struct ObjectChange {
     writer: DiffWriter,
-    kind: String,
+    /// The kind of a Kubernetes object.
+    kind: Option<String>,
     /// Whether only the names of fields are shown.
     is_masked: bool,
     /// Each line with its diff sign.
     lines: Vec<(char, String)>,
+}
+
+pub fn has_secret(key: &[u8], sides: [Option<&Value>; 2]) -> bool {
+    sides.iter().flatten().any(|it| is_secret(key, &it.value))
 }
 
 /// Formats a value on one line.
@@ -26,22 +31,57 @@ fn shown(value: &Json) -> String {
     }
 }
 
+/// Whether parsing may have rounded a number, so that a comparison could miss a change.
+fn may_be_rounded(text: &[u8], value: &Json) -> bool {
+    /// A float holds this many decimal digits exactly.
+    const DIGITS_MAX: usize = 15;
+    fn has_float(value: &Json) -> bool {
+        match value {
+            Json::Array(items) => items.iter().any(has_float),
+            Json::Object(fields) => fields.values().any(has_float),
+            other => other.is_f64(),
+        }
+    }
+    let mut numbers = text.split(|byte| !byte.is_ascii_digit() && *byte != b'.');
+    has_float(value) && numbers.any(|number| number.len() > DIGITS_MAX)
+}
+
+/// Parses a value that is a JSON object or array.
+fn structured(side: Option<&Value>) -> Option<Json> {
+    let text = &side?.value;
+    let value: Json = serde_json::from_slice(text).ok()?;
+    ((value.is_object() || value.is_array()) && !may_be_rounded(text, &value)).then_some(value)
+}
+
 impl ObjectChange {
-    /// Compares a key's value before and after. Returns `None` unless each side that exists can be
-    /// decoded.
+    /// Compares a key's value before and after. Returns `None` if its text shows more.
     pub fn of(key: &[u8], sides: [Option<&Value>; 2], writer: DiffWriter) -> Option<Self> {
         if writer.hex {
             return None;
         }
+        Self::of_kubernetes(key, sides, writer).or_else(|| Self::of_json(key, sides, writer))
+    }
+
+    /// Returns `None` unless both sides are JSON, and differ in more than their layout.
+    fn of_json(key: &[u8], sides: [Option<&Value>; 2], writer: DiffWriter) -> Option<Self> {
+        let (before, after) = (structured(sides[0])?, structured(sides[1])?);
+        let is_masked = !writer.show_secrets && has_secret(key, sides);
+        let mut change = ObjectChange { writer, kind: None, is_masked, lines: Vec::new() };
+        changed_fields(&before, &after).iter().for_each(|field| change.add(field));
+        (!change.lines.is_empty() && before.is_array() == after.is_array()).then_some(change)
+    }
+
+    /// Returns `None` unless each side that exists can be decoded.
+    fn of_kubernetes(key: &[u8], sides: [Option<&Value>; 2], writer: DiffWriter) -> Option<Self> {
         let decoded = |side: Option<&Value>| match side {
             Some(side) => decode(key, &side.value),
             None => Some(Json::Object(Default::default())),
         };
         let (before, after) = (decoded(sides[0])?, decoded(sides[1])?);
         let kind = escaped(after.get("kind").or(before.get("kind"))?.as_str()?.as_bytes(), false);
-        let has_secret = sides.iter().flatten().any(|it| is_secret(key, &it.value));
+        let has_secret = has_secret(key, sides);
         let is_masked = has_secret && !writer.show_secrets;
-        let mut change = ObjectChange { writer, kind, is_masked, lines: Vec::new() };
+        let mut change = ObjectChange { writer, kind: Some(kind), is_masked, lines: Vec::new() };
         // All fields of an added or deleted object would bury the other changes. Those of a Secret
         // were asked for.
         if !sides.contains(&None) || has_secret && writer.show_secrets {
@@ -90,9 +130,9 @@ impl ObjectChange {
         }
     }
 
-    /// Returns the object's kind, or how to see a Secret.
-    pub fn label(&self) -> &str {
-        if self.is_masked { MASKED } else { &self.kind }
+    /// Returns the kind of a Kubernetes object, or how to see a Secret.
+    pub fn label(&self) -> Option<&str> {
+        if self.is_masked { Some(MASKED) } else { self.kind.as_deref() }
     }
 
     pub fn write(&self, to: &mut String, indent: &str) {

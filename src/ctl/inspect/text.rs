@@ -9,12 +9,11 @@ use console::Style;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use icu_properties::CodePointSetData;
 use icu_properties::props::DefaultIgnorableCodePoint;
-use quorate_inspect::kubernetes::is_secret;
 use quorate_inspect::span::shared_length;
 use quorate_inspect::{Change, Value};
 use similar::{ChangeTag, TextDiff};
 
-use super::object_text::ObjectChange;
+use super::object_text::{ObjectChange, has_secret};
 use crate::failure::Failure;
 use crate::output::is_printable;
 use crate::values::binary_size;
@@ -199,7 +198,6 @@ impl DiffWriter {
         };
         let about = sides.iter().flatten().map(|side| described(side.value_bytes, side.lease));
         let (key, about) = (escaped(&change.key, self.hex), about.collect::<Vec<_>>().join(" -> "));
-        let has_secret = || sides.iter().flatten().any(|it| is_secret(&change.key, &it.value));
         if self.detail == Detail::KeysOnly {
             return self.line(to, sign, format!("{sign} {key}"));
         }
@@ -208,11 +206,12 @@ impl DiffWriter {
         if (sign == '~' || texts.contains(&None))
             && let Some(object) = ObjectChange::of(&change.key, sides, self)
         {
-            self.line(to, sign, format!("{sign} {key}  ({about}, {})", object.label()));
+            let label = object.label().unwrap_or("JSON");
+            self.line(to, sign, format!("{sign} {key}  ({about}, {label})"));
             return object.write(to, "    ");
         }
         let lines = match texts {
-            _ if !self.show_secrets && has_secret() => {
+            _ if !self.show_secrets && has_secret(&change.key, sides) => {
                 return self.line(to, sign, format!("{sign} {key}  ({about}, {MASKED})"));
             }
             _ if self.hex => {

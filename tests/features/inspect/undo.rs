@@ -165,6 +165,34 @@ fn the_question_shows_an_overwrite_first_and_around_its_difference() {
 }
 
 #[test]
+fn each_changed_field_of_a_json_value_is_shown() {
+    rig::run(async {
+        let cluster = start(Program::Quorate, Options::default()).await;
+        let user = User::of(&cluster);
+        let change = async |key: &str, versions: [String; 2]| {
+            user.put(key.as_bytes(), versions[0].as_bytes()).await;
+            let revision = user.put(key.as_bytes(), versions[1].as_bytes()).await;
+            user.run(&format!("undo {revision}"), "n\n", 1).0
+        };
+        let config = |ttl, mode| {
+            format!(r#"{{"ttl":{ttl},"pad":"{}","synchronous_mode":{mode}}}"#, "x".repeat(2000))
+        };
+        let question = change("config", [config(30, true), config(60, false)]).await;
+        let history = user.ok("history config");
+        assert!(question.contains("~ttl: 60 -> 30") && history.contains("~ttl: 30 -> 60"));
+        assert!(question.contains("~synchronous_mode: false -> true"), "{question}");
+        assert!(history.contains("~synchronous_mode: true -> false"), "{history}");
+
+        // Fields would hide these changes, so the text is compared.
+        let question = change("layout", [r#"{"a":1}"#.into(), r#"{"a": 1}"#.into()]).await;
+        assert!(question.contains(r#"+{"a":1}"#), "{question}");
+        let long = |last| format!(r#"{{"a":{last},"id":1234567890123456789012{last}}}"#);
+        let question = change("long", [long(1), long(2)]).await;
+        assert!(question.contains(&format!("+{}", long(1))), "{question}");
+    });
+}
+
+#[test]
 fn kubernetes_objects_get_warnings_and_secrets_are_masked() {
     needs::require!(Slow);
     rig::run(async {
