@@ -172,6 +172,11 @@ impl CallError {
         self.server_error() == Some(error)
     }
 
+    /// Whether a limit has refused the request, which then has changed nothing.
+    pub fn is_of_limit(&self) -> bool {
+        matches!(self, CallError::Status { message, .. } if message.starts_with(crate::server_error::LIMIT_REFUSAL))
+    }
+
     fn is_exactly(&self, error: ServerError) -> bool {
         matches!(self, CallError::Status { message, .. } if ServerError::exactly(message) == Some(error))
     }

@@ -48,12 +48,15 @@ server_errors! {
     UnknownService = "unknown service",
 }
 
+/// The start of the message with which a limit refuses a request.
+pub(crate) const LIMIT_REFUSAL: &str = "refused by limit ";
+
 impl ServerError {
     /// Identifies a server's message, also inside other text, such as the reason of a cancelled
     /// watcher.
     pub fn of(message: &str) -> Option<Self> {
         // The refusal by a limit quotes a key or a name, which a client chooses.
-        let (message, _quoted) = message.split_once("refused by limit ").unwrap_or((message, ""));
+        let (message, _quoted) = message.split_once(LIMIT_REFUSAL).unwrap_or((message, ""));
         // The maintenance calls of etcd 3.4 and 3.5 send auth errors with another prefix.
         let respelled = message.strip_prefix("auth: ").map(|rest| format!("etcdserver: {rest}"));
         let matches = |text: &str| message.contains(text) || respelled.as_deref() == Some(text);

@@ -98,6 +98,7 @@ fn is_too_large(error: &CallError) -> bool {
 pub(crate) fn is_refusal(error: &CallError) -> bool {
     error.is_before_execution()
         || is_too_large(error)
+        || error.is_of_limit()
         || [INVALID_ARGUMENT, PERMISSION_DENIED, UNAUTHENTICATED].contains(&error.code())
         || error.is(ServerError::TooManyRequests)
 }
@@ -220,6 +221,7 @@ impl Inspector {
                 }
                 Err(failed) => {
                     done.lacks_space = failed.error.is(ServerError::NoSpace);
+                    done.is_limited = failed.error.is_of_limit();
                     // etcd may have applied the write despite this error, so a read has to decide.
                     let is_unwritten = done.lacks_space && self.is_unchanged(batch[0]).await;
                     if !is_refusal(&failed.error) && !is_unwritten {

@@ -125,6 +125,7 @@ impl Inspector {
             }
             Err(failed) => {
                 done.lacks_space = failed.error.is(ServerError::NoSpace);
+                done.is_limited = failed.error.is_of_limit();
                 let is_unwritten = done.lacks_space && self.is_unchanged(&plan.changes[0]).await;
                 match is_refusal(&failed.error) || is_unwritten {
                     true => done.remaining.extend(keys(&plan.changes)),

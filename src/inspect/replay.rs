@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::time::{Instant, timeout};
 
 use crate::reader::Budget;
-use crate::scope::Scope;
+use crate::scope::{Scope, probe};
 use crate::span::Span;
 use crate::{Error, Inspector, Revision};
 
@@ -28,6 +28,8 @@ const VALUE_BYTES_MAX: usize = 256;
 const PROGRESS_EVERY: Duration = Duration::from_millis(25);
 /// How often a watch is opened again because its first events lack `prev_kv`.
 const REOPENINGS: u32 = 3;
+/// How often a watch that makes no progress checks whether a limit has paused it.
+const CHECK_EVERY: Duration = Duration::from_secs(1);
 /// The timeout for a watch that makes no progress.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 /// Old etcd releases send a progress notification before all events have been sent. With such a
@@ -147,6 +149,15 @@ impl Replay<'_> {
         }
     }
 
+    /// Fails if a limit refuses reads of `span`. A limit only pauses a watch that has a start
+    /// revision, because it looks like an application that resumes.
+    async fn check_limits(&self, span: &Span) -> Result<(), Error> {
+        if self.scope.is_quorate() {
+            self.inspector.range(&probe(&span.from, 0)).await?;
+        }
+        Ok(())
+    }
+
     async fn watch(
         &self,
         span: &Span,
@@ -176,13 +187,18 @@ impl Replay<'_> {
         // many small events. So fragments are requested from etcd only after a response was too
         // large to receive.
         let (mut next, mut fragment) = (*revisions.start(), self.scope.is_quorate());
+        self.check_limits(span).await?;
         let mut stream = open(next, fragment).await?;
-        let mut heard = Instant::now();
+        let (mut heard, mut checked) = (Instant::now(), Instant::now());
         // etcd starts a watcher before it notes that `prev_kv` is wanted. Only events before the
         // first one with `prev_kv` can lack it for that reason.
         let mut reopenings = if self.scope.is_quorate() { 0 } else { REOPENINGS };
         while heard.elapsed() < SILENCE_MAX {
             let Ok(reply) = timeout(PROGRESS_EVERY, stream.message()).await else {
+                if heard.max(checked).elapsed() >= CHECK_EVERY {
+                    self.check_limits(span).await?;
+                    checked = Instant::now();
+                }
                 stream.send_message(&progress).map_err(broken)?;
                 continue;
             };

@@ -46,7 +46,7 @@ impl Keys {
 }
 
 /// Builds the cheapest possible read, a count of a single key.
-fn probe(key: &Bytes, revision: i64) -> RangeRequest {
+pub(crate) fn probe(key: &Bytes, revision: i64) -> RangeRequest {
     RangeRequest { key: key.clone(), revision, count_only: true, ..Default::default() }
 }
 

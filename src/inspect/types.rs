@@ -488,6 +488,9 @@ pub struct Outcome {
     /// Whether `error` is due to the NOSPACE alarm.
     #[serde(skip)]
     pub lacks_space: bool,
+    /// Whether `error` is the refusal by a limit.
+    #[serde(skip)]
+    pub is_limited: bool,
 }
 
 impl Outcome {

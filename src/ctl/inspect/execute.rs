@@ -218,7 +218,8 @@ impl Execution<'_> {
         if !outcome.is_complete() {
             let at =
                 self.again_at.as_ref().map(|at| format!(" with --at {at}")).unwrap_or_default();
-            let mut hint = format!("to {name} the rest, run the command again{at}");
+            let when = if outcome.is_limited { " once the limit allows it" } else { "" };
+            let mut hint = format!("to {name} the rest, run the command again{at}{when}");
             if !outcome.conflicts.is_empty() && self.verb != Verb::Undo {
                 hint += "; that also overwrites the keys that have changed meanwhile";
             }

@@ -302,3 +302,31 @@ fn a_block_needs_no_quorum_and_no_space_survives_a_kill_and_ends_on_time() {
         cluster.wait_logged(0, 0, "a temporary limit has ended").await;
     });
 }
+
+/// These commands read the history with a watch, which a block would only pause.
+#[tokio::test]
+async fn a_block_refuses_history_and_undo_by_its_name() {
+    let member = Member::start(Kind::Memory).await;
+    let ctl = Ctl::at(member.client_port);
+    let revision = member.api().put("/a/k", "v").await;
+    ctl.ok(&format!("{BLOCK} 1h")).await;
+    for line in ["history /a/ --prefix", "history /a/k", &format!("undo {revision} --yes")] {
+        ctl.fails(line, "refused by limit stop").await;
+    }
+}
+
+#[tokio::test]
+async fn a_plan_that_a_limit_refuses_is_certainly_unwritten() {
+    let member = Member::start(Kind::Memory).await;
+    let (ctl, mut api) = (Ctl::at(member.client_port), member.api());
+    api.put("/a/k", "old").await;
+    let revision = api.put("/a/k", "new").await;
+    ctl.ok("limit add --name still --prefix /a/ --writes-per-second 0 --force --for 1h").await;
+    for flag in ["--yes", "--yes --atomic"] {
+        let line = format!("undo {revision} {flag}");
+        let outcome = &ctl.json(&line).await["outcome"];
+        let count = |name: &str| outcome[name].as_array().unwrap().len();
+        assert_eq!((count("remaining"), count("uncertain")), (1, 0), "{outcome}");
+        ctl.fails(&line, "once the limit allows it").await;
+    }
+}
