@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb as pb;
 use super::names;
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::{Confirmation, Object, Page, Reply, Unsupported, as_message, quoted};
+use crate::output::{self, Confirmation, Object, Page, Reply, Unsupported, as_message, quoted};
 use crate::values::{bytes, prefix_end};
 
 /// The `range_end` of an open-ended range.
@@ -206,7 +206,7 @@ fn range(page: &mut Page, permission: &Permission) {
 
 impl Reply for Role {
     fn simple(&self, page: &mut Page) {
-        page.line(format_args!("Role {}", self.name));
+        page.line(format_args!("Role {}", output::name(&self.name)));
         // The root role has full access without any explicit permission.
         let everything = Permission {
             perm_type: Type::Readwrite.into(),
@@ -248,7 +248,7 @@ impl Reply for Role {
 
 impl Reply for pb::AuthRoleListResponse {
     fn simple(&self, page: &mut Page) {
-        self.roles.iter().for_each(|role| page.line(role));
+        self.roles.iter().for_each(|role| page.line(output::name(role)));
     }
 
     fn fields(&self, page: &mut Page) -> Result<(), Unsupported> {

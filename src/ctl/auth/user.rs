@@ -162,7 +162,7 @@ async fn get(args: GetArgs, globals: &Globals) -> Result<(), Failure> {
     if !args.detail {
         return printer.show(&User { name, reply });
     }
-    output::line(format_args!("User: {name}"))?;
+    output::line(format_args!("User: {}", output::name(&name)))?;
     for role in reply.roles {
         output::line("")?;
         let request = pb::AuthRoleGetRequest { role: role.clone() };
@@ -179,8 +179,9 @@ struct User {
 
 impl Reply for User {
     fn simple(&self, page: &mut Page) {
-        page.line(format_args!("User: {}", self.name));
-        let roles: String = self.reply.roles.iter().map(|role| format!(" {role}")).collect();
+        page.line(format_args!("User: {}", output::name(&self.name)));
+        let roles: String =
+            self.reply.roles.iter().map(|role| format!(" {}", output::name(role))).collect();
         page.line(format_args!("Roles:{roles}"));
     }
 
@@ -195,7 +196,7 @@ impl Reply for User {
 
 impl Reply for pb::AuthUserListResponse {
     fn simple(&self, page: &mut Page) {
-        self.users.iter().for_each(|user| page.line(user));
+        self.users.iter().for_each(|user| page.line(output::name(user)));
     }
 
     as_message!();

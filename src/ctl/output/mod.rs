@@ -10,7 +10,7 @@ use std::io::{self, Write};
 
 pub use json::{Members, Object, base64, list, string};
 pub use messages::Acknowledgement;
-pub use page::{Page, is_printable, quoted};
+pub use page::{Page, is_printable, name, quoted};
 pub use table::{Table, drawn};
 
 use crate::failure::{Exit, Failure};

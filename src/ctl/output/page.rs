@@ -143,6 +143,12 @@ fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
     }
 }
 
+/// Returns the name of a user or a role as it is, unless it could control a terminal or forge a
+/// line.
+pub fn name(name: &str) -> String {
+    if name.chars().all(is_printable) { name.to_owned() } else { quoted(name.as_bytes()) }
+}
+
 /// Quotes `bytes` as Go quotes a string.
 pub fn quoted(bytes: &[u8]) -> String {
     let mut text = String::from("\"");
@@ -190,6 +196,12 @@ pub fn is_printable(letter: char) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_name_that_is_not_plain_text_is_quoted() {
+        assert_eq!(name(r#"CORP\jörg "j""#), r#"CORP\jörg "j""#);
+        assert_eq!(name("a\nroot\u{1b}[2J"), r#""a\nroot\x1b[2J""#);
+    }
 
     #[test]
     fn bytes_are_quoted_as_go_does() {
