@@ -6,6 +6,9 @@ mod leases;
 mod plan_store;
 mod plans;
 mod session;
+mod shares;
+mod sockets;
+mod tokens;
 mod top;
 mod tree;
 mod users;
@@ -24,10 +27,12 @@ use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use self::plan_store::PlanStore;
+use self::plan_store::{PlanStore, Plans};
+use self::shares::{Owner, Pool};
+use self::sockets::Sockets;
+use self::tokens::Tokens;
 use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
 use crate::{BoxError, Response, json};
@@ -35,6 +40,10 @@ use crate::{BoxError, Response, json};
 /// The maximum number of concurrent requests. Further requests wait. The limit is needed because
 /// the requests' JSON does not count towards a member's memory budget.
 const REQUESTS_MAX: usize = 16;
+/// The share of a user, which is as many requests as a browser sends at once.
+const REQUESTS_PER_USER: usize = 6;
+/// The share of all requests without a known user together, among them the logins.
+const REQUESTS_WITHOUT_USER: usize = 8;
 /// The maximum body size. It fits a base64 value of 3 MiB, twice the default of
 /// `--max-request-bytes`.
 const BODY_MAX: usize = 4 << 20;
@@ -49,8 +58,9 @@ const LOCAL_ROUTES: [&str; 3] = ["ls", "search", "get"];
 
 pub struct Api {
     host: Arc<dyn Host>,
-    requests: Semaphore,
-    watches: watch::Limits,
+    tokens: Tokens,
+    requests: Pool,
+    sockets: Arc<Sockets>,
     plans: PlanStore,
 }
 
@@ -60,14 +70,18 @@ impl Api {
     pub fn new(host: Arc<dyn Host>) -> Self {
         Api {
             host,
-            requests: Semaphore::new(REQUESTS_MAX),
-            watches: watch::Limits::default(),
+            tokens: Tokens::new(),
+            requests: Pool::new(REQUESTS_MAX, |owner| match owner {
+                Owner::User(_) => REQUESTS_PER_USER,
+                _ => REQUESTS_WITHOUT_USER,
+            }),
+            sockets: Arc::default(),
             plans: PlanStore::default(),
         }
     }
 
     pub fn upgrade(&self, head: Parts) -> Result<Response, Error> {
-        watch::upgrade(self.host.clone(), &self.watches, head)
+        watch::upgrade(self.host.clone(), self.tokens.clone(), self.sockets.clone(), head)
     }
 
     pub async fn call<B>(&self, route: &str, head: Parts, body: B) -> Result<Response, Error>
@@ -77,15 +91,18 @@ impl Api {
     {
         check_form(&head)?;
         let token = head.headers.get(AUTHORIZATION).and_then(bearer);
-        let _turn = timeout(WAIT_MAX, self.requests.acquire()).await.map_err(|_| {
+        let (mut visitor, owner) = self.tokens.visitor(&*self.host, &head, token)?;
+        // Even a request without credentials can hold its place, by sending its body slowly.
+        let sender = if owner == Owner::Nobody { &Owner::Unnamed } else { &owner };
+        let _place = timeout(WAIT_MAX, self.requests.take(sender)).await.map_err(|_| {
             Error::new(Code::Unavailable, "the console is busy with other requests")
                 .hint("Try again.")
         })?;
         let body = read(body).await?;
         let local = route.strip_prefix("local/").filter(|route| LOCAL_ROUTES.contains(route));
-        let mut visitor = session::visitor(&*self.host, &head, token)?;
         visitor.access.serializable = local.is_some();
-        match dispatch(local.unwrap_or(route), &self.plans, &visitor, &body)?.await {
+        let plans = self.plans.of(owner);
+        match dispatch(local.unwrap_or(route), &self.tokens, &plans, &visitor, &body)?.await {
             // A write keeps its original error, which matters more because it says whether the
             // write may have been applied.
             Err(error) if !matches!(route, "put" | "delete") => {
@@ -98,13 +115,14 @@ impl Api {
 
 fn dispatch<'a>(
     route: &str,
-    store: &'a PlanStore,
+    tokens: &'a Tokens,
+    store: &'a Plans,
     visitor: &'a Visitor,
     body: &[u8],
 ) -> Result<Reply<'a>, Error> {
     match route {
         "session" => run(body, |request| session::session(visitor, request)),
-        "login" => run(body, |request| session::login(visitor, request)),
+        "login" => run(body, |request| session::login(tokens, visitor, request)),
         "cluster" => run(body, |json::Empty {}| quorate_health::overview(&visitor.access)),
         "top" => run(body, |request| top::top(&visitor.access, request)),
         "limits" => run(body, |json::Empty {}| quorate_health::limits::overview(&visitor.access)),

@@ -9,18 +9,24 @@ use parking_lot::Mutex;
 use quorate_inspect::Plan;
 use tokio::task::AbortHandle;
 
+use super::shares::{Owner, Place, Pool};
 use crate::error::{Code, Error};
 use crate::host::Visitor;
 
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
 const PLANS_MAX: usize = 256;
+/// How many plans are built or applied at once, which takes memory outside the store. Each owner has
+/// one turn, and a user may be two owners.
+const TURNS_MAX: usize = 3;
 
 struct Kept {
     /// The ID is random, because without authentication all visitors are the same user.
     id: String,
-    /// The owner is identified by name, because a token may expire while the plan is being
+    /// The user is identified by name, because a token may expire while the plan is being
     /// reviewed.
     user: Option<String>,
+    /// Whose share it takes.
+    owner: Owner,
     plan: Arc<Plan>,
     bytes: usize,
     expiry: AbortHandle,
@@ -32,18 +38,39 @@ impl Drop for Kept {
     }
 }
 
-#[derive(Default)]
 pub struct PlanStore {
     /// The oldest first.
     kept: Arc<Mutex<Vec<Kept>>>,
-    /// Held while a plan is built or applied, so that at most one plan is outside the store's size
-    /// limit.
-    pub turn: tokio::sync::Mutex<()>,
+    turns: Arc<Pool>,
+}
+
+impl Default for PlanStore {
+    fn default() -> Self {
+        PlanStore { kept: Arc::default(), turns: Arc::new(Pool::new(TURNS_MAX, |_| 1)) }
+    }
 }
 
 impl PlanStore {
-    /// Stores a plan and returns its ID. If the store is full, it fails rather than evict a plan
-    /// that somebody may be reviewing.
+    pub fn of(&self, owner: Owner) -> Plans {
+        Plans { kept: self.kept.clone(), turns: self.turns.clone(), owner }
+    }
+}
+
+/// The store, for the request of one owner.
+pub struct Plans {
+    kept: Arc<Mutex<Vec<Kept>>>,
+    turns: Arc<Pool>,
+    pub owner: Owner,
+}
+
+impl Plans {
+    /// Waits for the turn to build or apply a plan.
+    pub async fn turn(&self) -> Place {
+        self.turns.take(&self.owner).await
+    }
+
+    /// Stores a plan and returns its ID. If the store or the owner's share is full, it fails rather
+    /// than evict a plan that somebody may be reviewing.
     pub fn insert(
         &self,
         user: Option<String>,
@@ -55,8 +82,15 @@ impl PlanStore {
             .map_err(|_| Error::new(Code::Failed, "the system gives no random numbers"))?;
         let (id, bytes) = (BASE64_URL_SAFE_NO_PAD.encode(random), plan.memory());
         let mut kept = self.kept.lock();
-        let used: usize = kept.iter().map(|it| it.bytes).sum();
-        if kept.len() >= PLANS_MAX || used + bytes > capacity {
+        let fits = |plans: Vec<&Kept>, count_max, bytes_max| {
+            let used: usize = plans.iter().map(|it| it.bytes).sum();
+            plans.len() < count_max && used + bytes <= bytes_max
+        };
+        let (owner, all) = (self.owner.clone(), kept.iter());
+        let own = all.clone().filter(|it| it.owner == owner);
+        if !fits(all.collect(), PLANS_MAX, capacity)
+            || !fits(own.collect(), owner.share(PLANS_MAX), owner.share(capacity))
+        {
             return Err(Error::new(Code::Unavailable, "the console has no room for another plan")
                 .hint("Close other plans, or run the command in a terminal."));
         }
@@ -67,7 +101,7 @@ impl PlanStore {
                 kept.lock().retain(|it| it.id != expired);
             }
         });
-        kept.push(Kept { id: id.clone(), user, plan, bytes, expiry: expiry.abort_handle() });
+        kept.push(Kept { id: id.clone(), user, owner, plan, bytes, expiry: expiry.abort_handle() });
         Ok(id)
     }
 
@@ -125,7 +159,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn plans_are_private_and_bounded_in_bytes_number_and_time() {
-        let store = PlanStore::default();
+        let store = PlanStore::default().of(Owner::Nobody);
         let insert = |bytes: usize| store.insert(Some("a".into()), plan(bytes), 1_000_000);
         let first = insert(600_000).unwrap();
         assert_eq!(insert(600_000).unwrap_err().code, Code::Unavailable);
@@ -137,5 +171,18 @@ mod tests {
         assert_eq!(found, [true, false, false]);
         tokio::time::sleep(LIFETIME + Duration::from_secs(1)).await;
         assert!(store.kept.lock().is_empty());
+    }
+
+    #[tokio::test]
+    async fn one_user_leaves_bytes_plans_and_a_turn_for_another() {
+        let store = PlanStore::default();
+        let [team, root] = ["team", "root"].map(|name| store.of(Owner::User(name.into())));
+        let unnamed = store.of(Owner::Unnamed);
+        let insert = |plans: &Plans, bytes| plans.insert(None, plan(bytes), 1_000_000).is_ok();
+        assert!(!insert(&team, 600_000) && insert(&team, 400_000) && insert(&unnamed, 200_000));
+        let fill = |plans| std::iter::repeat(plans).take_while(|it| insert(it, 0)).count();
+        assert_eq!([fill(&team), fill(&unnamed)], [127, 63]);
+        assert!(insert(&root, 200_000));
+        let _turns = [team.turn().await, unnamed.turn().await, root.turn().await];
     }
 }

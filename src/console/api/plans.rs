@@ -13,7 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::history::{Source, backup, kind, saved, sizes};
 use super::keys::{entry, selected};
-use super::plan_store::PlanStore;
+use super::plan_store::Plans;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
 use crate::json::{Base64, Revision};
@@ -21,6 +21,7 @@ use quorate_health::Mode;
 
 /// The maximum number of keys listed in a response. The counts include all keys.
 const LISTED_MAX: usize = 1000;
+const DELETES_OBJECTS: &str = "the plan deletes Kubernetes objects without their finalizers";
 
 /// Returns the memory limit for all plans together. In a member, plans do not count towards the
 /// memory budget.
@@ -50,6 +51,7 @@ pub struct RevertRequest {
 
 /// Builds a revert plan. If its target is a state from the backup, also returns that state's name.
 async fn plan_revert(
+    store: &Plans,
     visitor: &Visitor,
     request: RevertRequest,
 ) -> Result<(Plan, Option<String>), Error> {
@@ -62,7 +64,7 @@ async fn plan_revert(
         }
         source => source.load(visitor, &keys).await?,
     };
-    let max_bytes = capacity(visitor) as u64;
+    let max_bytes = store.owner.share(capacity(visitor)) as u64;
     let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes, is_review: false };
     let request = inspect::RevertRequest { keys, revision, base, delete_newer, options };
     let plan = visitor.access.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
@@ -73,12 +75,12 @@ async fn plan_revert(
 }
 
 pub async fn revert(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: RevertRequest,
 ) -> Result<Value, Error> {
-    let _turn = store.turn.lock().await;
-    let (plan, backup_state) = plan_revert(visitor, request).await?;
+    let _turn = store.turn().await;
+    let (plan, backup_state) = plan_revert(store, visitor, request).await?;
     keep(store, visitor, plan, backup_state.as_deref())
 }
 
@@ -86,7 +88,7 @@ pub async fn revert(
 /// 0.3.0, which know neither plan IDs nor warnings, so that release's rules apply: `deleteNewer`
 /// also deletes Kubernetes objects, and no key loses its lease unless the request has `withLeases`.
 pub async fn apply_revert(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: RevertRequest,
 ) -> Result<Value, Error> {
@@ -94,8 +96,8 @@ pub async fn apply_revert(
         return Err(Error::invalid("missing field `plannedAt`").hint("Call revert/plan first."));
     }
     let with_leases = request.with_leases;
-    let _turn = store.turn.lock().await;
-    let (whole, _) = plan_revert(visitor, request).await?;
+    let _turn = store.turn().await;
+    let (whole, _) = plan_revert(store, visitor, request).await?;
     let mut selection = Selection::default();
     if !with_leases {
         selection.exclude = whole.at_risk(Risk::DetachesLease).map(|it| it.key.clone()).collect();
@@ -123,20 +125,16 @@ pub struct UndoRequest {
     unmarked: bool,
 }
 
-pub async fn undo(
-    store: &PlanStore,
-    visitor: &Visitor,
-    request: UndoRequest,
-) -> Result<Value, Error> {
+pub async fn undo(store: &Plans, visitor: &Visitor, request: UndoRequest) -> Result<Value, Error> {
     let UndoRequest { revision, last, key, prefix, with_leases, unmarked } = request;
-    let max_bytes = capacity(visitor) as u64;
+    let max_bytes = store.owner.share(capacity(visitor)) as u64;
     let request = inspect::UndoRequest {
         keys: key.map_or(Ok(Keys::default()), |key| selected(key, prefix))?,
         first: revision.0,
         last: last.unwrap_or(revision).0,
         options: PlanOptions { with_leases, unmarked, max_bytes, ..PlanOptions::default() },
     };
-    let _turn = store.turn.lock().await;
+    let _turn = store.turn().await;
     keep(store, visitor, visitor.access.inspector().plan_undo(&request).await?, None)
 }
 
@@ -206,7 +204,7 @@ fn listed(plan: &Plan, offset: usize) -> Vec<Value> {
 
 /// Stores a new plan, and returns it as the page shows it.
 fn keep(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     plan: Plan,
     backup_state: Option<&str>,
@@ -217,7 +215,7 @@ fn keep(
 }
 
 /// Stores a changed plan under its ID, and returns it as the page shows it.
-fn keep_changed(store: &PlanStore, id: &str, plan: Plan) -> Value {
+fn keep_changed(store: &Plans, id: &str, plan: Plan) -> Value {
     let reply = described(id, &plan, None);
     store.replace(id, plan);
     reply
@@ -241,6 +239,7 @@ fn described(id: &str, plan: &Plan, backup_state: Option<&str>) -> Value {
         "keep": summary.newer,
         "exists": summary.exists,
         "warnings": warnings,
+        "notice": (count(Risk::DeletesObject) > 0).then_some(DELETES_OBJECTS),
         "complete": plan.is_complete(),
         "stepCount": plan.changes.len() + plan.conflicts.len() + plan.skipped.len(),
         "steps": listed(plan, 0),
@@ -256,7 +255,7 @@ pub struct StepsRequest {
 }
 
 pub async fn steps(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: StepsRequest,
 ) -> Result<Value, Error> {
@@ -272,7 +271,7 @@ pub struct ValuesRequest {
 }
 
 pub async fn values(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: ValuesRequest,
 ) -> Result<Value, Error> {
@@ -306,18 +305,18 @@ pub struct ApplyRequest {
 /// Applies a stored plan. An error means that nothing was written; a failed write is reported in
 /// the response instead.
 pub async fn apply(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: ApplyRequest,
 ) -> Result<Value, Error> {
     let [exclude, overwrite] =
         [request.exclude, request.overwrite].map(|keys| keys.into_iter().map(|it| it.0).collect());
     let selection = Selection { exclude, overwrite, overwrite_all: request.overwrite_all };
-    let _turn = store.turn.lock().await;
+    let _turn = store.turn().await;
     let whole = store.get(visitor, &request.plan).await?;
     let plan = Plan::clone(&whole).select(&selection);
     if !request.delete_objects && plan.at_risk(Risk::DeletesObject).next().is_some() {
-        return Err(Error::invalid("the plan deletes Kubernetes objects without their finalizers")
+        return Err(Error::invalid(DELETES_OBJECTS)
             .hint("Use kubectl, untick them, or agree to delete them."));
     }
     let outcome = visitor.access.inspector().apply(&plan, |_| true).await;
@@ -360,17 +359,17 @@ pub struct PlanRequest {
 }
 
 pub async fn unmark(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: PlanRequest,
 ) -> Result<Value, Error> {
-    let _turn = store.turn.lock().await;
+    let _turn = store.turn().await;
     let plan = store.get(visitor, &request.plan).await?;
     Ok(keep_changed(store, &request.plan, Plan::clone(&plan).unmarked()))
 }
 
 pub async fn forget(
-    store: &PlanStore,
+    store: &Plans,
     visitor: &Visitor,
     request: PlanRequest,
 ) -> Result<Value, Error> {

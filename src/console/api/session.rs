@@ -1,18 +1,16 @@
 //! Identifies the visitor, and handles logins.
 
-use base64::prelude::{BASE64_URL_SAFE_NO_PAD, Engine};
-use http::HeaderValue;
-use http::request::Parts;
 use quorate_client::{ServerError, methods};
+use quorate_health::Mode;
 use quorate_health::leader::is_leaderless;
-use quorate_health::{Mode, user_of_jwt};
 use quorate_proto::etcdserverpb as pb;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
+use super::tokens::Tokens;
 use super::users::{Permission, ROOT, permissions_of, roles_of};
 use crate::error::{Code, Error};
-use crate::host::{Host, Visitor};
+use crate::host::Visitor;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -61,6 +59,9 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     if visitor.access.token.is_some() || visitor.has_password {
         command.extend(user.iter().map(|user| format!("--user={user}")));
     }
+    if visitor.access.mode != Mode::Member {
+        command = without_variables(command);
+    }
     let needs_login = matches!(standing, Standing::Stranger);
     let login_blocked = needs_login && is_leaderless(&visitor.access).await;
     Ok(Session {
@@ -79,6 +80,16 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
         backup: (visitor.backup.as_ref())
             .map(|backup| json!({ "location": backup.location, "flags": backup.flags })),
     })
+}
+
+/// `quorate ctl` refuses a flag whose variable is set too. The command may be run in the console's
+/// environment or in another, so it keeps its flags, and unsets those variables.
+fn without_variables(command: Vec<String>) -> Vec<String> {
+    let names = command.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
+    let variables = names.map(|name| format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
+    let set = variables.filter(|variable| std::env::var_os(variable).is_some());
+    let unset: Vec<String> = set.flat_map(|variable| ["-u".to_owned(), variable]).collect();
+    if unset.is_empty() { command } else { [vec!["env".to_owned()], unset, command].concat() }
 }
 
 async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {
@@ -153,30 +164,12 @@ pub struct LoginRequest {
     password: String,
 }
 
-pub async fn login(visitor: &Visitor, request: LoginRequest) -> Result<Value, Error> {
-    let name = BASE64_URL_SAFE_NO_PAD.encode(&request.user);
-    let request = pb::AuthenticateRequest { name: request.user, password: request.password };
+pub async fn login(
+    tokens: &Tokens,
+    visitor: &Visitor,
+    LoginRequest { user, password }: LoginRequest,
+) -> Result<Value, Error> {
+    let request = pb::AuthenticateRequest { name: user, password };
     let token = visitor.access.client.call(methods::AUTHENTICATE, &request).await?.token;
-    // The name is prefixed to the token, because a simple token does not include it, and a user's
-    // roles can only be read by name.
-    Ok(json!({ "token": format!("{name}:{token}") }))
-}
-
-/// Returns the visitor who sent a request. `shown` is a token from [`login`], or a raw token of the
-/// cluster.
-///
-/// The name in `shown` grants no rights: the cluster authorises by the token, and lets only root
-/// read another user's roles.
-pub fn visitor(host: &dyn Host, head: &Parts, shown: Option<&str>) -> Result<Visitor, Error> {
-    let Some(shown) = shown else { return Ok(host.visitor(head, None)) };
-    let (name, token) = shown.split_once(':').unwrap_or(("", shown));
-    let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
-    let token = token.ok_or_else(|| {
-        Error::known(ServerError::InvalidAuthToken, Code::Login, "invalid auth token")
-    })?;
-    let name = BASE64_URL_SAFE_NO_PAD.decode(name).ok().and_then(|it| String::from_utf8(it).ok());
-    let user = name.filter(|name| !name.is_empty()).or_else(|| user_of_jwt(&token));
-    let mut visitor = host.visitor(head, Some(token));
-    visitor.access.user = user;
-    Ok(visitor)
+    Ok(json!({ "token": tokens.issue(&request.name, &token) }))
 }

@@ -7,9 +7,9 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, abortable};
+use futures_util::future::{AbortHandle, Fuse, abortable};
 use futures_util::stream::FuturesUnordered;
-use futures_util::{SinkExt, StreamExt};
+use futures_util::{FutureExt, SinkExt, StreamExt};
 use http::Request;
 use http::request::Parts;
 use http_body_util::Full;
@@ -18,8 +18,8 @@ use hyper_util::rt::TokioIo;
 use quorate_client::{CallError, ServerError, methods, spawn};
 use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use serde::{Deserialize, Serialize};
-use tokio::sync::{Semaphore, mpsc};
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::sync::mpsc;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::server::create_response_with_body;
@@ -27,16 +27,15 @@ use tokio_tungstenite::tungstenite::protocol::frame::coding::CloseCode;
 use tokio_tungstenite::tungstenite::protocol::{CloseFrame, Role, WebSocketConfig};
 
 use super::keys::selected;
-use super::session::visitor;
+use super::session::is_auth_enabled;
+use super::shares::Owner;
+use super::sockets::{LOGIN_TIME, Sockets};
+use super::tokens::Tokens;
 use crate::Response;
 use crate::error::{Code, Error};
-use crate::host::Host;
+use crate::host::{Host, Visitor};
 use crate::json::{Base64, Id, Revision};
 
-const SOCKETS_MAX: usize = 64;
-/// The maximum number of watches over all sockets. Each watch may hold [`BATCH_BYTES`] and an
-/// HTTP/2 window.
-const WATCHES_MAX: usize = 64;
 const WATCHES_PER_SOCKET: usize = 32;
 const COMMAND_MAX: usize = 64 << 10;
 /// The maximum number of bytes of a value that an event includes.
@@ -50,18 +49,6 @@ const PAUSE: Duration = Duration::from_millis(20);
 const PAUSE_PER_EVENT: Duration = Duration::from_millis(1);
 /// The time for the closing handshake.
 const CLOSING: Duration = Duration::from_secs(1);
-
-pub struct Limits {
-    sockets: Arc<Semaphore>,
-    watches: Arc<Semaphore>,
-}
-
-impl Default for Limits {
-    fn default() -> Self {
-        let limit = |permits| Arc::new(Semaphore::new(permits));
-        Limits { sockets: limit(SOCKETS_MAX), watches: limit(WATCHES_MAX) }
-    }
-}
 
 #[derive(Deserialize)]
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
@@ -110,17 +97,19 @@ fn too_many(what: &str) -> Error {
 }
 
 /// Answers a WebSocket handshake, and spawns a task that serves the socket.
-pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Response, Error> {
+pub fn upgrade(
+    host: Arc<dyn Host>,
+    tokens: Tokens,
+    sockets: Arc<Sockets>,
+    head: Parts,
+) -> Result<Response, Error> {
     let request = Request::from_parts(head, ());
     let response = create_response_with_body(&request, Full::default).map_err(Error::invalid)?;
     let (mut head, ()) = request.into_parts();
     let upgrade = head.extensions.remove::<OnUpgrade>();
     let upgrade = upgrade.ok_or_else(|| Error::invalid("a WebSocket needs HTTP/1.1"))?;
-    let permit = limits.sockets.clone().try_acquire_owned().map_err(|_| too_many("sockets"))?;
     let ending = host.hold_socket(&head).ok_or_else(|| too_many("sockets"))?;
-    let watches = limits.watches.clone();
     spawn(async move {
-        let _permit = permit;
         let Ok(io) = upgrade.await else { return };
         let config = WebSocketConfig::default()
             .read_buffer_size(4096)
@@ -129,7 +118,7 @@ pub fn upgrade(host: Arc<dyn Host>, limits: &Limits, head: Parts) -> Result<Resp
         let mut socket =
             Socket::from_raw_socket(TokioIo::new(io), Role::Server, Some(config)).await;
         let (code, reason) = tokio::select! {
-            end = converse(&mut socket, &*host, &head, &watches) => end,
+            end = converse(&mut socket, &*host, &head, &tokens, &sockets) => end,
             () = ending => (CloseCode::Away, "the server closes the connection"),
         };
         let farewell = async {
@@ -149,12 +138,18 @@ async fn converse(
     socket: &mut Socket,
     host: &dyn Host,
     head: &Parts,
-    room: &Semaphore,
+    tokens: &Tokens,
+    sockets: &Sockets,
 ) -> (CloseCode, &'static str) {
     const GONE: (CloseCode, &str) = (CloseCode::Normal, "");
+    const TOO_MANY: (CloseCode, &str) = (CloseCode::Again, "the console has too many sockets");
     let (updates, mut outbox) = mpsc::channel(1);
     let mut running = FuturesUnordered::new();
-    let mut handles = HashMap::<u64, AbortHandle>::new();
+    let mut handles = HashMap::<u64, (AbortHandle, Owner)>::new();
+    let abort = |(handle, _): &(AbortHandle, Owner)| handle.abort();
+    // The socket's place among those of its owner, once it has one.
+    let mut place = None;
+    let mut unowned = Box::pin(owner_without_a_watch(host, head, tokens, sockets)).fuse();
     loop {
         let update = tokio::select! {
             // Updates are sent first, because a new watch may reuse the ID of a cancelled one and
@@ -162,38 +157,59 @@ async fn converse(
             biased;
             Some(update) = outbox.recv() => update,
             Some(_) = running.next() => continue,
+            owner = &mut unowned => {
+                let Some(owner) = owner else { return (CloseCode::Policy, "the socket has no login") };
+                place = sockets.owned.try_take(&owner);
+                if place.is_none() {
+                    return TOO_MANY;
+                }
+                continue;
+            }
             message = socket.next() => match message {
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return GONE,
                 Some(Ok(message)) => match serde_json::from_slice(&message.into_data()) {
                     Err(_) => return (CloseCode::Invalid, "want a command watch or cancel"),
                     Ok(Command::Cancel { id }) => {
-                        handles.remove(&id).inspect(AbortHandle::abort);
+                        handles.remove(&id).inspect(abort);
                         continue;
                     }
                     Ok(Command::Watch(watch)) => {
                         let id = watch.id;
-                        handles.remove(&id).inspect(AbortHandle::abort);
-                        match room.try_acquire() {
-                            Ok(permit) if handles.len() < WATCHES_PER_SOCKET => {
+                        handles.remove(&id).inspect(abort);
+                        let admit = |(visitor, owner)| {
+                            let room = sockets.watches.try_take(&owner);
+                            let room = room.filter(|_| handles.len() < WATCHES_PER_SOCKET);
+                            Ok((visitor, owner, room.ok_or_else(|| too_many("watches"))?))
+                        };
+                        match tokens.visitor(host, head, watch.token.as_deref()).and_then(admit) {
+                            Ok((visitor, owner, room)) => {
                                 let updates = &updates;
                                 let (work, handle) = abortable(async move {
-                                    let Err(error) = follow(host, head, watch, updates).await;
-                                    drop(permit);
+                                    let Err(error) = follow(visitor, watch, updates).await;
+                                    drop(room);
                                     updates.send(Update::Ended { id, error }).await.ok();
                                 });
                                 running.push(work);
-                                handles.insert(id, handle);
+                                handles.insert(id, (handle, owner));
                                 continue;
                             }
-                            _ => Update::Ended { id, error: too_many("watches") },
+                            Err(error) => Update::Ended { id, error },
                         }
                     }
                 },
             },
         };
+        if let (Update::Watching { id, .. }, None) = (&update, &place)
+            && let Some((_, owner)) = handles.get(id)
+        {
+            (place, unowned) = (sockets.owned.try_take(owner), Fuse::terminated());
+            if place.is_none() {
+                return TOO_MANY;
+            }
+        }
         if let Update::Ended { id, .. } = &update {
-            handles.remove(id).inspect(AbortHandle::abort);
+            handles.remove(id).inspect(abort);
         }
         let text = serde_json::to_string(&update).expect("an update has no maps");
         if socket.send(Message::text(text)).await.is_err() {
@@ -202,13 +218,32 @@ async fn converse(
     }
 }
 
-async fn follow(
+/// Completes when a socket may no longer wait for its first watch. Returns its owner if it needs no
+/// token, because it has a certificate or authentication is off.
+async fn owner_without_a_watch(
     host: &dyn Host,
     head: &Parts,
+    tokens: &Tokens,
+    sockets: &Sockets,
+) -> Option<Owner> {
+    let displaced = sockets.open();
+    let owner = async {
+        sleep(LOGIN_TIME).await;
+        let (visitor, owner) = tokens.visitor(host, head, None).ok()?;
+        (owner != Owner::Nobody || !is_auth_enabled(&visitor).await.ok()?).then_some(owner)
+    };
+    tokio::select! {
+        _ = displaced => None,
+        owner = owner => owner,
+    }
+}
+
+async fn follow(
+    visitor: Visitor,
     watch: Watch,
     updates: &mpsc::Sender<Update>,
 ) -> Result<Infallible, Error> {
-    let client = visitor(host, head, watch.token.as_deref())?.access.client;
+    let client = visitor.access.client;
     let (id, span) = (watch.id, selected(watch.key, watch.prefix)?.span()?);
     let create = pb::WatchCreateRequest {
         range_end: if watch.prefix { span.range_end() } else { Default::default() },

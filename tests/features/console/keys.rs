@@ -131,6 +131,7 @@ async fn kubernetes_objects_are_counted_by_kind_and_are_read_only() {
             json!({ "key": "", "prefix": true, "to": { "revision": 1 }, "deleteNewer": true });
         let plan = page.ok("revert/plan", revert).await;
         assert_eq!(plan["warnings"]["deletesObject"], 5);
+        assert!(plan["notice"].as_str().unwrap().contains("deletes Kubernetes objects"));
         assert_eq!(column(&plan["steps"], "warnings"), vec![json!(["deletesObject"]); 5]);
         assert_eq!(
             page.refused("plan/apply", json!({ "plan": plan["plan"] })).await,

@@ -17,7 +17,7 @@ use crate::kit::server::{Kind, Member, subjects};
 const USERS: &[User] = &[("alice", &[(Type::Readwrite, "/a/", "/a0"), (Type::Read, "/r", "")])];
 
 /// Writes keys inside and outside of what alice may read, and turns authentication on.
-async fn prepare(member: &Member) {
+pub(super) async fn prepare(member: &Member) {
     let anyone = Session::nobody(member.api());
     for key in ["/a/1", "/r", "/secret/1"] {
         anyone.put(key, "value").await.unwrap();

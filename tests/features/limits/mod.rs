@@ -67,7 +67,7 @@ impl Ctl {
         Ctl([&[format!("--endpoints=127.0.0.1:{port}")], &ctl_timeouts()[..]].concat())
     }
 
-    fn with(&self, flag: &str) -> Ctl {
+    pub fn with(&self, flag: &str) -> Ctl {
         Ctl([&self.0[..], &[flag.to_owned()]].concat())
     }
 

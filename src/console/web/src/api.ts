@@ -498,6 +498,8 @@ export interface Plan extends Record<StepAction, number> {
   restricted: boolean;
   conflict: number;
   warnings: Record<Warning, number>;
+  /** For scripts: says in words that the plan deletes Kubernetes objects. */
+  notice: string | null;
   /** The default steps restore all that was asked for. */
   complete: boolean;
   stepCount: number;
