@@ -5,7 +5,7 @@
 //! - An environment variable with an invalid value does not fail the command. A boolean flag is
 //!   then false.
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
@@ -63,10 +63,20 @@ pub fn can_have(flag: &Arg, value: &str) -> bool {
     }
 }
 
-/// Refuses a flag whose variable is set too, because it is unclear which value is meant.
+/// Whether a flag has the values that its variable lists. The console prints such flags.
+fn repeats_variable(arg: &Arg, matches: &ArgMatches, variable: &OsStr) -> bool {
+    let plain = |value: &str| value.strip_prefix("http://").unwrap_or(value).to_owned();
+    let given = matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
+    let given = given.map(|value| value.to_str().map(plain));
+    variable.to_str().is_some_and(|listed| given.eq(listed.split(',').map(plain).map(Some)))
+}
+
+/// Refuses a flag whose variable has another value, because it is unclear which is meant.
 pub fn check_variables(command: &Command, matches: &ArgMatches) -> Result<(), Failure> {
-    for arg in command.get_arguments().filter(|arg| setting(arg).is_some()) {
-        if matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+    for arg in command.get_arguments() {
+        if setting(arg).is_some_and(|(_, value)| !repeats_variable(arg, matches, &value))
+            && matches.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine)
+        {
             let flag = arg.get_long().unwrap_or_default();
             let message = format!("both --{flag} and {} are set", variable(flag));
             return Err(

@@ -78,7 +78,11 @@ impl Browser {
 
     /// Starts `quorate console`, which ends with the last copy of the browser.
     pub fn on_command(flags: &[String]) -> Browser {
-        let mut running = Running::start(command(flags));
+        Browser::on(command(flags))
+    }
+
+    pub fn on(command: Command) -> Browser {
+        let mut running = Running::start(command);
         let url: Uri = running.line().parse().unwrap();
         Browser {
             base: url.path().to_owned(),

@@ -59,9 +59,6 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     if visitor.access.token.is_some() || visitor.has_password {
         command.extend(user.iter().map(|user| format!("--user={user}")));
     }
-    if visitor.access.mode != Mode::Member {
-        command = without_variables(command);
-    }
     let needs_login = matches!(standing, Standing::Stranger);
     let login_blocked = needs_login && is_leaderless(&visitor.access).await;
     Ok(Session {
@@ -80,16 +77,6 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
         backup: (visitor.backup.as_ref())
             .map(|backup| json!({ "location": backup.location, "flags": backup.flags })),
     })
-}
-
-/// `quorate ctl` refuses a flag whose variable is set too. The command may be run in the console's
-/// environment or in another, so it keeps its flags, and unsets those variables.
-fn without_variables(command: Vec<String>) -> Vec<String> {
-    let names = command.iter().filter_map(|word| word.strip_prefix("--")?.split('=').next());
-    let variables = names.map(|name| format!("ETCDCTL_{}", name.to_uppercase().replace('-', "_")));
-    let set = variables.filter(|variable| std::env::var_os(variable).is_some());
-    let unset: Vec<String> = set.flat_map(|variable| ["-u".to_owned(), variable]).collect();
-    if unset.is_empty() { command } else { [vec!["env".to_owned()], unset, command].concat() }
 }
 
 async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {

@@ -8,8 +8,10 @@ use tokio::time::timeout;
 use super::Browser;
 use crate::kit::browser::{b64, command};
 use crate::kit::ctl::Running;
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::ports::{free_address, free_listener};
-use crate::kit::process::TIMEOUT;
+use crate::kit::process::{BINARY, TIMEOUT};
+use crate::kit::server::{Kind, Member};
 
 #[test]
 fn wrong_flags_are_refused_with_their_reason() {
@@ -83,4 +85,18 @@ async fn a_request_that_the_browser_aborts_cancels_its_call() {
         begun = told.recv() => assert_eq!(begun, Some(None)),
     }
     assert_eq!(timeout(TIMEOUT, told.recv()).await.unwrap(), Some(Some(h2::Reason::CANCEL)));
+}
+
+#[tokio::test]
+async fn its_command_runs_in_its_own_environment() {
+    let member = Member::start(Kind::Memory).await;
+    let variable = [("ETCDCTL_ENDPOINTS", member.client_url())];
+    let mut console = command(&[]);
+    console.envs(variable.clone());
+    let session = Browser::on(console).ok("session", json!({})).await;
+    let words = session["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
+    let mut ctl = std::process::Command::new(BINARY);
+    ctl.env_clear().envs(variable).args(words.skip(1)).args(ctl_timeouts()).args(["du", "/a/"]);
+    let output = crate::kit::ctl::run(ctl, "");
+    assert!(output.status.success(), "{output:?}");
 }
