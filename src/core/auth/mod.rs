@@ -5,7 +5,7 @@
 //! change raises the auth revision by 1 and leaves the revision of the keys alone.
 //!
 //! A user's permissions are the union of its roles' permissions. They are precomputed for each
-//! user, so a check costs a single look-up. [`access`] decides who may do what.
+//! role, so a check costs one search for each role of the user. [`access`] decides who may do what.
 //!
 //! **Invariant**: a change is fully validated before any part of it is applied, so a refused
 //! request changes neither the store nor the batch.
@@ -15,7 +15,6 @@ mod inverted_ranges;
 pub mod password;
 mod ranges;
 
-use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,7 +28,7 @@ use quorate_proto::etcdserverpb as pb;
 use rustc_hash::FxBuildHasher;
 
 use password::{Salt, Stamp};
-use ranges::RangePermissions;
+use ranges::{RangePermissions, RolePermissions};
 
 /// The user and the role that may do anything. Authentication cannot be switched on without this
 /// user in this role.
@@ -96,7 +95,9 @@ pub struct AuthStore {
     revision: u64,
     users: OrdMap<String, Arc<User>>,
     roles: OrdMap<String, Arc<Role>>,
-    /// The merged permissions of each user, derived from `users` and `roles`.
+    /// The merged permissions of each role, derived from `roles`.
+    merged: OrdMap<String, Arc<RolePermissions>>,
+    /// The permissions of each user, which refer to those in `merged`.
     permitted: GenericHashMap<String, Arc<RangePermissions>, FxBuildHasher, DefaultSharedPtr>,
 }
 
@@ -107,6 +108,7 @@ impl Default for AuthStore {
             revision: 1,
             users: OrdMap::new(),
             roles: OrdMap::new(),
+            merged: OrdMap::new(),
             permitted: GenericHashMap::default(),
         }
     }
@@ -128,7 +130,7 @@ impl AuthStore {
     pub fn restore_state(&mut self, enabled: bool, revision: u64) {
         self.enabled = enabled;
         self.revision = revision.max(1);
-        self.merge_all(|_| true);
+        self.update_permitted(|_| true);
     }
 
     /// Adds a user read from the bucket.
@@ -147,7 +149,7 @@ impl AuthStore {
     /// If the value is not a `Role`, or its name is not UTF-8.
     pub fn restore_role(&mut self, value: &[u8]) -> Result<(), String> {
         let role = Role::decode(value).map_err(|error| error.to_string())?;
-        self.roles.insert(name(&role.name)?, Arc::new(role));
+        self.insert_role(name(&role.name)?, role);
         Ok(())
     }
 
@@ -387,6 +389,7 @@ impl AuthStore {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(role).ok_or(AuthError::RoleNotFound)?;
+        self.merged.remove(role);
         batch.delete(Table::AuthRoles, role.to_string());
         let holders = self.users.iter();
         let changed: Vec<(String, User)> = holders
@@ -499,37 +502,35 @@ impl AuthStore {
 
     fn put_user(&mut self, name: &str, user: User, batch: &mut Batch) {
         batch.put(Table::AuthUsers, name.to_string(), user.encode_to_vec());
-        let permitted = Arc::new(self.merge(&user.roles));
+        let permitted = Arc::new(self.permitted_by(&user.roles));
         self.permitted.insert(name.to_string(), permitted);
         self.users.insert(name.to_string(), Arc::new(user));
     }
 
     fn put_role(&mut self, name: &str, role: Role, batch: &mut Batch) {
         batch.put(Table::AuthRoles, name.to_string(), role.encode_to_vec());
-        self.roles.insert(name.to_string(), Arc::new(role));
-        self.merge_all(|user| user.roles.iter().any(|held| held == name));
+        self.insert_role(name.to_string(), role);
+        self.update_permitted(|user| user.roles.iter().any(|held| held == name));
     }
 
-    /// The merged permissions of these roles. Role root need not exist in the store.
-    fn merge(&self, roles: &[String]) -> RangePermissions {
-        let everything = roles.iter().any(|role| role == ROOT);
-        let held = roles.iter().filter_map(|role| self.roles.get(role));
-        RangePermissions::merge(everything, held.flat_map(|role| &role.key_permission))
+    fn insert_role(&mut self, name: String, role: Role) {
+        self.merged.insert(name.clone(), Arc::new(RolePermissions::merge(&role.key_permission)));
+        self.roles.insert(name, Arc::new(role));
     }
 
-    /// Merges the permissions of the users that `in_question` selects. Users with the same roles
-    /// share the result.
-    fn merge_all(&mut self, in_question: impl Fn(&User) -> bool) {
-        let mut merged: HashMap<&[String], Arc<RangePermissions>, FxBuildHasher> =
-            HashMap::default();
-        let mut permitted = std::mem::take(&mut self.permitted);
-        for (name, user) in self.users.iter().filter(|(_, user)| in_question(user)) {
-            let of_roles =
-                merged.entry(&user.roles).or_insert_with(|| Arc::new(self.merge(&user.roles)));
-            permitted.insert(name.clone(), of_roles.clone());
+    /// The permissions of these roles. Role root need not exist in the store.
+    fn permitted_by(&self, roles: &[String]) -> RangePermissions {
+        RangePermissions {
+            everything: roles.iter().any(|role| role == ROOT),
+            roles: roles.iter().filter_map(|role| self.merged.get(role).cloned()).collect(),
         }
-        drop(merged);
-        self.permitted = permitted;
+    }
+
+    /// Updates the permissions of the users that `in_question` selects.
+    fn update_permitted(&mut self, in_question: impl Fn(&User) -> bool) {
+        for (name, user) in self.users.iter().filter(|(_, user)| in_question(user)) {
+            self.permitted.insert(name.clone(), Arc::new(self.permitted_by(&user.roles)));
+        }
     }
 
     fn count_up(&mut self, batch: &mut Batch) {

@@ -155,6 +155,20 @@ fn users_come_and_go() {
     assert_eq!(rig.restored(), rig.store);
 }
 
+#[test]
+fn the_ranges_of_a_role_are_kept_once_for_all_its_users() {
+    let mut rig = Rig::with(&["a", "b"], &["a", "b", "shared"]);
+    for (user, role) in [("a", "a"), ("a", "shared"), ("b", "b"), ("b", "shared")] {
+        rig.make(true, |s, b| s.user_grant_role(user, role, b));
+    }
+    rig.make(true, |s, b| s.role_grant_permission(&grant("shared", Read, "k", "l"), b));
+    for store in [&rig.store, &rig.restored()] {
+        for user in ["a", "b"] {
+            assert!(Arc::ptr_eq(&store.permitted[user].roles[1], &store.merged["shared"]));
+        }
+    }
+}
+
 /// Each change is published as a clone of the store.
 #[test]
 fn a_clone_copies_no_user_and_no_role() {

@@ -18,7 +18,7 @@ use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use smallvec::SmallVec;
 
-use super::ranges::RangePermissions;
+use super::ranges::{RangePermissions, Trees};
 use super::{AuthError, AuthStore, ROOT};
 use crate::command::Command;
 use crate::lease::LeaseTable;
@@ -368,12 +368,13 @@ impl AuthStore {
             RequiredPermission::Nothing => Ok(()),
             RequiredPermission::User => has_credential(caller),
             RequiredPermission::Root => self.check_root(caller),
-            RequiredPermission::Keys(operations) => operations
-                .iter()
-                .try_for_each(|wanted| self.check_operation(caller, wanted, leases)),
+            RequiredPermission::Keys(operations) => {
+                let trees = &mut Trees::default();
+                operations.iter().try_for_each(|it| self.check_operation(caller, it, leases, trees))
+            }
             RequiredPermission::UserAndKeys(wanted) => {
                 has_credential(caller)?;
-                self.check_operation(caller, wanted, leases)
+                self.check_operation(caller, wanted, leases, &mut Trees::default())
             }
             RequiredPermission::SelfOrRoot(user) => match self.check_root(caller) {
                 Err(_) if caller.username == *user => self.user(user).map(|_| ()),
@@ -408,7 +409,7 @@ impl AuthStore {
     /// credential.
     pub fn may_read(&self, user: &str, key: &[u8], range_end: &[u8]) -> bool {
         let covers = |it: &RangePermissions| {
-            it.everything || it.ranges(Operation::Read).cover(key, range_end)
+            it.everything || it.ranges(Operation::Read).cover(key, range_end, &mut Trees::default())
         };
         !self.enabled || self.permitted.get(user).is_some_and(|permitted| covers(permitted))
     }
@@ -427,12 +428,13 @@ impl AuthStore {
         caller: &Caller,
         wanted: &KeyOperation<'_>,
         leases: &LeaseTable,
+        trees: &mut Trees,
     ) -> Result<(), AuthError> {
         match wanted.keys {
             Keys::Range { key, range_end } => {
                 let permitted = self.check_user(caller)?;
                 let ranges = permitted.ranges(wanted.operation);
-                granted(permitted.everything || ranges.cover(key, range_end))
+                granted(permitted.everything || ranges.cover(key, range_end, trees))
             }
             Keys::Attached(id) => match leases.get(id) {
                 Some(lease) if lease.key_count() > 0 => {

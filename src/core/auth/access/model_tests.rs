@@ -110,7 +110,8 @@ impl Model {
             // range unless it permits the start key alone.
             let operation = if write { Operation::Write } else { Operation::Read };
             let ranges = self.store.permitted[&caller.username].ranges(operation);
-            return granted(self.may(caller, write, key) && ranges.cover(key, range_end));
+            let is_covered = ranges.cover(key, range_end, &mut Trees::default());
+            return granted(self.may(caller, write, key) && is_covered);
         }
         for at in asked {
             if !self.may(caller, write, &at) {
