@@ -32,6 +32,7 @@ mod faults {
     pub mod daemon;
     pub mod limits;
     pub mod linearizability;
+    pub mod oversized;
     pub mod repair;
     pub mod space;
 }

@@ -33,6 +33,7 @@ pub mod request_summary;
 pub mod revision_times;
 pub mod snap;
 pub mod space_account;
+pub mod txn_outline;
 pub mod types;
 pub mod v2;
 pub mod validate;

@@ -27,7 +27,7 @@ pub fn cost(command: &Command) -> u64 {
     }
 }
 
-fn put_cost(put: &pb::PutRequest) -> u64 {
+pub(crate) fn put_cost(put: &pb::PutRequest) -> u64 {
     PUT_OVERHEAD + put.key.len() as u64 + put.value.len() as u64
 }
 

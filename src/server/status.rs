@@ -10,6 +10,7 @@ use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::lease::LeaseError;
 use quorate_core::mvcc::ReadError;
 use quorate_core::mvcc::txn::TxnError;
+use quorate_core::txn_outline::Fault;
 use quorate_core::validate::CheckError;
 use quorate_telemetry::metrics::Method;
 use tonic::{Code, Status};
@@ -71,6 +72,9 @@ statuses! {
     value_provided = InvalidArgument "etcdserver: value is provided";
     lease_provided = InvalidArgument "etcdserver: lease is provided";
     too_many_ops = InvalidArgument "etcdserver: too many operations in txn request";
+    /// Specific to Quorate, because etcd has no such limit.
+    txn_too_deep = InvalidArgument
+        "etcdserver: txn request nests more than 49 levels; put its transactions side by side";
     duplicate_key = InvalidArgument "etcdserver: duplicate key given in txn request";
     invalid_client_api_version = InvalidArgument "etcdserver: invalid client api version";
     invalid_sort_option = InvalidArgument "etcdserver: invalid sort option";
@@ -96,6 +100,10 @@ statuses! {
     request_too_large = InvalidArgument "etcdserver: request is too large";
     /// The code is `Unknown`, because etcd's server returns the client-side variant of this error.
     too_many_requests = Unknown "etcdserver: too many requests" as Overloaded;
+    /// Specific to Quorate, because etcd has no bound. The Go client ends its watches on each error
+    /// that it knows by its text, such as [`too_many_requests`].
+    too_many_logins = Unavailable
+        "etcdserver: too many passwords wait to be checked; try again" as Overloaded;
     root_user_not_exist = FailedPrecondition "etcdserver: root user does not exist";
     root_role_not_exist = FailedPrecondition "etcdserver: root user does not have root role";
     user_already_exist = FailedPrecondition "etcdserver: user name already exists";
@@ -297,6 +305,15 @@ impl IntoStatus for CheckError {
             CheckError::EmptyOp => key_not_found(),
             CheckError::UserNameTooLong => user_name_too_long(),
             CheckError::RoleNameTooLong => role_name_too_long(),
+        }
+    }
+}
+
+impl IntoStatus for Fault {
+    fn into_status(self) -> Status {
+        match self {
+            Fault::Invalid(error) => error.into_status(),
+            Fault::TooDeep => txn_too_deep(),
         }
     }
 }

@@ -295,11 +295,11 @@ fn nesting_is_bounded() {
         match reply.code {
             0 => deepest = depth,
             // The member cannot read a request that is too deep.
-            3 | 13 => refused += 1,
+            3 if reply.message.contains("nests more than 49 levels") => refused += 1,
             code => panic!("depth {depth}: {code} {}", reply.message),
         }
     }
-    assert!(deepest >= 40 && refused >= 5, "{deepest} deep, {refused} refused");
+    assert_eq!((deepest, refused), (49, 6));
     server.assert_serves();
     // The member can read every accepted request back from its WAL.
     server.kill();

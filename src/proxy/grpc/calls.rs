@@ -21,6 +21,7 @@ use super::caller::Caller;
 use super::leasing::Leasing;
 use super::metrics::Metrics;
 use super::namespace::Namespace;
+use super::oversized;
 use super::upstream::Upstreams;
 use crate::web::status::{Status, code};
 
@@ -58,8 +59,11 @@ impl Call<'_> {
 
 /// Decodes a framed message.
 pub(super) fn read<M: Message + Default>(frame: &Bytes) -> Result<M, Status> {
-    M::decode(frame.slice(frame::HEADER..))
-        .map_err(|error| Status::new(code::INTERNAL, format!("grpc: error unmarshalling: {error}")))
+    M::decode(frame.slice(frame::HEADER..)).map_err(unreadable)
+}
+
+pub(super) fn unreadable(error: prost::DecodeError) -> Status {
+    Status::new(code::INTERNAL, format!("grpc: error unmarshalling: {error}"))
 }
 
 pub(crate) struct Calls {
@@ -260,6 +264,14 @@ impl Calls {
     }
 
     pub(crate) async fn txn(&self, call: &Call<'_>) -> Answer {
+        if let Some(outline) = oversized::outline(call)? {
+            if self.passes() {
+                let only_reads = !outline.writes() && !outline.is_too_deep();
+                let _writes = self.writes(if only_reads { Vec::new() } else { vec![everything()] });
+                return call.forward(Route { repeatable: only_reads, ..methods::TXN.into() }).await;
+            }
+            Box::pin(oversized::check(call, &outline)).await?;
+        }
         let Some(mut request) = call.read::<pb::TxnRequest>()? else {
             return self.unread(call, methods::TXN).await;
         };

@@ -12,6 +12,7 @@ mod members;
 mod metrics;
 mod namespace;
 mod options;
+mod oversized;
 mod pages;
 mod range_stream;
 mod routes;

@@ -111,12 +111,14 @@ impl Access {
         };
         let is_user = hash.is_some();
         let stamp = Stamp::of(hash.as_deref().unwrap_or_default().as_bytes());
-        if self.passwords.compare(flow, clear.to_string(), hash).await? {
+        if self.passwords.compare(flow, clear, hash).await? {
             return Ok((revision, stamp));
         }
+        // An unknown name may be a password that was typed into the wrong field, so it is not
+        // logged. All unknown names share one counter.
         let shown = name.char_indices().nth(NAME_SHOWN_MAX).map_or(name, |(end, _)| &name[..end]);
-        // Unknown names share one counter, or they would crowd real users out of the denial log.
-        let counted = if is_user { shown } else { "" };
+        let shown = is_user.then_some(shown);
+        let counted = shown.unwrap_or_default();
         if let Some(left_out) = self.denial_log.count("password", counted, Instant::now()) {
             tracing::warn!(user = shown, "left-out" = left_out, "invalid password");
         }

@@ -9,7 +9,7 @@
 //! The check at apply uses the user name and auth revision in the entry. This check matches etcd's
 //! exactly, because members that decided differently would diverge.
 //!
-//! Permissions are merged into intervals when users or roles change, so the check of a put
+//! Permissions are merged into intervals when roles change, so the check of a put
 //! allocates nothing. With authentication off, the check is a single branch.
 
 mod denial_log;

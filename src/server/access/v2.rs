@@ -107,7 +107,7 @@ impl Access {
         let user = accounts.user(&name).ok();
         let hash = user.as_ref().map(|user| user.password.clone());
         let flow = self.login_flow(&name, address);
-        let is_right = self.passwords.compare_again(flow, password, hash).await?;
+        let is_right = self.passwords.compare(flow, &password, hash).await?;
         Ok(match user {
             Some(user) if is_right => Sender::User(user),
             user => Sender::Unknown(user.map(|user| user.name)),

@@ -1,4 +1,5 @@
-//! Caches successful password checks, for clients that send a password with each request.
+//! Caches successful password checks. v2 clients send a password with each request, and etcd's Go
+//! client logs in for each stream that it opens.
 //!
 //! A password is cached as an HMAC of the password and its stored bcrypt hash. The key is random
 //! and never leaves the process. A password change also changes the stored hash, so the old HMAC no
@@ -8,9 +9,9 @@ use aws_lc_rs::hmac;
 use parking_lot::Mutex;
 use rustc_hash::FxHashSet;
 
-/// The maximum number of cached passwords, at 32 bytes each. A cluster has fewer v2 users than
+/// The maximum number of cached passwords, at 32 bytes each. A cluster has fewer users than
 /// this.
-const REMEMBERED_MAX: usize = 4096;
+const REMEMBERED_MAX: usize = 50_000;
 
 /// The keyed hash of a password.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
@@ -32,12 +33,12 @@ impl Default for PasswordCache {
 
 impl PasswordCache {
     /// Returns the cache key for the password `clear` and the stored `hash`.
-    pub fn mac(&self, clear: &str, hash: &str) -> PasswordMac {
+    pub fn mac(&self, clear: &[u8], hash: &str) -> PasswordMac {
         let mut context = hmac::Context::with_key(&self.key);
         // The length prefix makes the boundary between hash and password unambiguous.
         context.update(&hash.len().to_le_bytes());
         context.update(hash.as_bytes());
-        context.update(clear.as_bytes());
+        context.update(clear);
         let tag = context.sign();
         PasswordMac(tag.as_ref().try_into().expect("SHA-256 has 32 bytes"))
     }
@@ -65,22 +66,25 @@ mod tests {
     #[test]
     fn a_password_is_remembered_for_its_hash_alone() {
         let password_cache = PasswordCache::default();
-        password_cache.add(password_cache.mac("secret", "$2a$10$x"));
-        assert!(password_cache.has(&password_cache.mac("secret", "$2a$10$x")));
+        password_cache.add(password_cache.mac(b"secret", "$2a$10$x"));
+        assert!(password_cache.has(&password_cache.mac(b"secret", "$2a$10$x")));
         for (clear, hash) in [("secret", "$2a$10$y"), ("other", "$2a$10$x"), ("xsecret", "$2a$10$")]
         {
-            assert!(!password_cache.has(&password_cache.mac(clear, hash)), "{clear} {hash}");
+            assert!(
+                !password_cache.has(&password_cache.mac(clear.as_bytes(), hash)),
+                "{clear} {hash}"
+            );
         }
         let elsewhere = PasswordCache::default();
-        elsewhere.add(password_cache.mac("secret", "$2a$10$x"));
-        assert!(!elsewhere.has(&elsewhere.mac("secret", "$2a$10$x")), "each process has its key");
+        elsewhere.add(password_cache.mac(b"secret", "$2a$10$x"));
+        assert!(!elsewhere.has(&elsewhere.mac(b"secret", "$2a$10$x")), "each process has its key");
     }
 
     #[test]
     fn the_memory_is_bounded() {
         let password_cache = PasswordCache::default();
         for number in 0..=REMEMBERED_MAX {
-            password_cache.add(password_cache.mac("secret", &number.to_string()));
+            password_cache.add(password_cache.mac(b"secret", &number.to_string()));
         }
         assert_eq!(password_cache.macs.lock().len(), 1);
     }

@@ -1,9 +1,9 @@
 //! The bounded queue before bcrypt, in which no client's logins keep out those of another.
 //!
-//! Flows take turns. If the queue is full, the newest job of the longest flow is dropped, which
-//! need not be the job that has just arrived.
+//! Flows take turns. If the queue is full, the newest jobs of the longest flows are dropped, which
+//! need not include the job that has just arrived.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BinaryHeap, VecDeque};
 use std::sync::Weak;
 
 use quorate_core::admission::{FairQueue, Flow, Ticket};
@@ -26,7 +26,7 @@ impl<T> PasswordQueue<T> {
         self.jobs.waiting()
     }
 
-    /// Queues a job, and drops one if there are more than `max` then.
+    /// Queues a job, and drops some if there are more than `max` then.
     pub fn push(&mut self, flow: Flow, wanted: Weak<()>, job: T, max: usize) {
         let ticket = self.jobs.push(flow, 1, job);
         self.flows.entry(flow).or_default().push_back((ticket, wanted));
@@ -38,20 +38,29 @@ impl<T> PasswordQueue<T> {
                 wanted.strong_count() > 0 || self.jobs.cancel(*ticket).is_none()
             });
         }
-        if self.len() > max {
-            self.drop_from_longest();
-        }
+        // Finding the jobs to drop takes a pass over the queue, so make room for several.
+        self.drop_from_longest(self.len().saturating_sub(max - max / 128));
         self.flows.retain(|_, queued| !queued.is_empty());
     }
 
-    fn drop_from_longest(&mut self) {
-        let mut by_user = BTreeMap::<u64, usize>::new();
+    /// Drops `count` jobs, each from the longest flow of the user that has the most.
+    fn drop_from_longest(&mut self, count: usize) {
+        let mut by_user = BTreeMap::<u64, (usize, BinaryHeap<(usize, Flow)>)>::new();
         for (flow, queued) in &self.flows {
-            *by_user.entry(flow.user).or_default() += queued.len();
+            let (jobs, flows) = by_user.entry(flow.user).or_default();
+            *jobs += queued.len();
+            flows.push((queued.len(), *flow));
         }
-        let longest = self.flows.iter_mut().max_by_key(|(it, all)| (by_user[&it.user], all.len()));
-        let (ticket, _) = longest.and_then(|(_, all)| all.pop_back()).expect("the queue is full");
-        self.jobs.cancel(ticket);
+        let mut users = BinaryHeap::from_iter(by_user.iter().map(|(user, it)| (it.0, *user)));
+        for _ in 0..count {
+            let mut most = users.peek_mut().expect("the queue is full");
+            let flows = by_user.get_mut(&most.1).and_then(|(_, flows)| flows.peek_mut());
+            let mut longest = flows.expect("the user has a job");
+            let newest = self.flows.get_mut(&longest.1).and_then(VecDeque::pop_back);
+            self.jobs.cancel(newest.expect("the flow has a job").0);
+            most.0 -= 1;
+            longest.0 -= 1;
+        }
     }
 
     /// Returns the next job whose caller still waits.
@@ -76,6 +85,18 @@ mod tests {
     use std::sync::Arc;
 
     use super::*;
+
+    #[test]
+    fn a_full_queue_makes_room_for_several_jobs() {
+        let (waits, mut queue) = (Arc::new(()), PasswordQueue::default());
+        for job in 0..=1280 {
+            let flow = Flow { user: 1, connection: job % 2 };
+            queue.push(flow, Arc::downgrade(&waits), job, 1280);
+        }
+        let mut kept = Vec::from_iter(std::iter::from_fn(|| queue.pop()));
+        kept.sort_unstable();
+        assert_eq!(kept, Vec::from_iter(0..1270));
+    }
 
     #[test]
     fn a_flood_neither_keeps_out_nor_holds_up_another_flow() {

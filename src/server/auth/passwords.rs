@@ -2,7 +2,8 @@
 //! requests.
 //!
 //! bcrypt is slow on purpose: tens of milliseconds by default. Logins wait in a bounded queue, so
-//! that any number of them does not slow down other requests. The clients take turns in it.
+//! that any number of them does not slow down other requests. The clients take turns in it. A
+//! password that has matched before skips the queue.
 
 use std::sync::Arc;
 
@@ -17,9 +18,9 @@ use super::password_cache::PasswordCache;
 use super::password_queue::PasswordQueue;
 use crate::status;
 
-/// The maximum number of queued jobs per thread. At the default cost a thread runs about twenty a
-/// second, so the last job finishes before its caller times out.
-const WAITING_MAX: usize = 128;
+/// The maximum number of queued jobs. It bounds their memory, and not their wait: the callers have
+/// deadlines of their own, and most jobs of a burst repeat a password and cost nothing.
+const WAITING_MAX: usize = 4096;
 
 type Job = Box<dyn FnOnce() + Send>;
 
@@ -40,6 +41,7 @@ struct Inner {
 pub struct Passwords {
     inner: Arc<Inner>,
     threads: usize,
+    waiting_max: usize,
     cost: u32,
     /// A dummy hash to compare against when there is no real one, so that the duration of a login
     /// does not reveal whether the user exists.
@@ -58,7 +60,8 @@ impl Passwords {
         let inner = Inner { queue: Mutex::default(), more: Condvar::new() };
         // Salt and hash are all zero bits. No password with this hash is known.
         let decoy = format!("$2a${cost:02}${}", ".".repeat(53));
-        Passwords { inner: Arc::new(inner), threads, cost, decoy, password_cache: Arc::default() }
+        let (inner, password_cache) = (Arc::new(inner), Arc::default());
+        Passwords { inner, threads, waiting_max: WAITING_MAX, cost, decoy, password_cache }
     }
 
     /// The hash of a password, in the form for the raft log. The password itself never enters the
@@ -86,38 +89,28 @@ impl Passwords {
     }
 
     /// Returns whether `clear` matches `hash`. Without a hash, it returns false but takes just as
-    /// long.
+    /// long. A password that has already matched `hash` skips bcrypt. A wrong password never does.
     ///
     /// # Errors
     /// Fails if too many jobs are queued.
     pub async fn compare(
         &self,
         flow: Flow,
-        clear: String,
+        clear: &str,
         hash: Option<String>,
     ) -> Result<bool, Status> {
-        let decoy = self.decoy.clone();
-        self.run(flow, move || is_right(&clear, hash.as_deref(), &decoy)).await
-    }
-
-    /// Like [`Passwords::compare`], for clients that send a password with each request. A password
-    /// that has already matched `hash` skips bcrypt. A wrong password never does.
-    pub async fn compare_again(
-        &self,
-        flow: Flow,
-        clear: String,
-        hash: Option<String>,
-    ) -> Result<bool, Status> {
-        let Some(hash) = hash else { return self.compare(flow, clear, None).await };
-        let mac = self.password_cache.mac(&clear, &hash);
+        // bcrypt ignores further bytes, so a queued job need not hold them.
+        let clear = &clear.as_bytes()[..clear.len().min(password::BYTES_MAX)];
+        let mac = self.password_cache.mac(clear, hash.as_deref().unwrap_or_default());
         if self.password_cache.has(&mac) {
             return Ok(true);
         }
         let (password_cache, decoy) = (self.password_cache.clone(), self.decoy.clone());
+        let clear = clear.to_vec();
         let compare = move || {
-            // Check the cache again, because many of a client's first requests may be queued at
+            // Check the cache again, because many logins with the same password may be queued at
             // once.
-            let is_right = password_cache.has(&mac) || is_right(&clear, Some(&hash), &decoy);
+            let is_right = password_cache.has(&mac) || is_right(&clear, hash.as_deref(), &decoy);
             if is_right {
                 password_cache.add(mac);
             }
@@ -140,11 +133,11 @@ impl Passwords {
                 self.start()?;
                 queue.started = true;
             }
-            queue.waiting.push(flow, Arc::downgrade(&waits), job, WAITING_MAX * self.threads);
+            queue.waiting.push(flow, Arc::downgrade(&waits), job, self.waiting_max);
         }
         self.inner.more.notify_one();
         // A full queue drops a job.
-        done.await.map_err(|_| status::too_many_requests())
+        done.await.map_err(|_| status::too_many_logins())
     }
 
     fn start(&self) -> Result<(), Status> {
@@ -181,7 +174,7 @@ fn work(inner: &Inner) {
 
 /// Returns whether `clear` matches `hash`. Without a valid hash, it compares against `decoy` in
 /// order to take the same time.
-fn is_right(clear: &str, hash: Option<&str>, decoy: &str) -> bool {
+fn is_right(clear: &[u8], hash: Option<&str>, decoy: &str) -> bool {
     is_right_by(|hash| bcrypt::verify(clear, hash), hash, decoy)
 }
 
@@ -215,7 +208,7 @@ mod tests {
     async fn only_the_right_password_is_right() {
         let passwords = Passwords::with_threads(1, 4);
         let compare = async |clear: &str, hash: Option<&str>| {
-            passwords.compare(Flow::default(), clear.into(), hash.map(Into::into)).await.unwrap()
+            passwords.compare(Flow::default(), clear, hash.map(Into::into)).await.unwrap()
         };
         let hash = stored(CLEAR, 4);
         assert!(compare(CLEAR, Some(&hash)).await);
@@ -244,12 +237,12 @@ mod tests {
         let passwords = Arc::new(Passwords::with_threads(1, 4));
         let hash = stored(CLEAR, 4);
         let compare = async |clear: &str, hash: &str| {
-            passwords.compare_again(Flow::default(), clear.into(), Some(hash.into())).await.unwrap()
+            passwords.compare(Flow::default(), clear, Some(hash.into())).await.unwrap()
         };
         assert!(!compare("other", &hash).await);
         assert!(compare(CLEAR, &hash).await);
         assert!(!compare("other", &hash).await);
-        assert!(!passwords.compare_again(Flow::default(), CLEAR.into(), None).await.unwrap());
+        assert!(!passwords.compare(Flow::default(), CLEAR, None).await.unwrap());
 
         // The only thread is busy until `release` is dropped.
         let (release, held) = mpsc::channel::<()>();
@@ -267,6 +260,37 @@ mod tests {
         drop(release);
         assert!(busy.await.unwrap().unwrap());
         assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
+    }
+
+    #[tokio::test]
+    async fn a_burst_of_right_passwords_waits_and_is_accepted() {
+        let passwords = Passwords::with_threads(1, 4);
+        let hash = stored(CLEAR, 4);
+        let (release, held) = mpsc::channel::<()>();
+        let busy = passwords.run(Flow::default(), move || held.recv().is_err());
+        let logins =
+            (0..2000).map(|_| passwords.compare(Flow::default(), CLEAR, Some(hash.clone())));
+        let queued = async {
+            while passwords.inner.queue.lock().waiting.len() < 2000 {
+                tokio::task::yield_now().await;
+            }
+            drop(release);
+        };
+        let (_, answers, ()) = tokio::join!(busy, futures_util::future::join_all(logins), queued);
+        assert!(answers.into_iter().all(|answer| answer.unwrap()));
+    }
+
+    #[tokio::test]
+    async fn only_the_first_72_bytes_count_as_in_etcd() {
+        let passwords = Passwords::with_threads(1, 4);
+        let clear = "x".repeat(password::BYTES_MAX);
+        let hash = stored(&clear, 4);
+        for (sent, is_right) in
+            [(&clear[1..], false), (&(clear.clone() + "y"), true), (&clear, true)]
+        {
+            let answer = passwords.compare(Flow::default(), sent, Some(hash.clone())).await;
+            assert_eq!(answer.unwrap(), is_right, "{sent}");
+        }
     }
 
     /// The cost alone decides how long bcrypt takes, so the test counts hashes and reads no clock.
@@ -288,7 +312,10 @@ mod tests {
 
     #[tokio::test]
     async fn the_queue_is_bounded_and_those_who_leave_make_room() {
-        let passwords = Arc::new(Passwords::with_threads(1, 4));
+        const MAX: usize = 100;
+        let mut passwords = Passwords::with_threads(1, 4);
+        passwords.waiting_max = MAX;
+        let passwords = Arc::new(passwords);
         let (release, held) = mpsc::channel::<()>();
         let (entered, working) = oneshot::channel();
         let blocking = tokio::spawn({
@@ -302,17 +329,17 @@ mod tests {
             }
         });
         working.await.unwrap();
-        let waiting: Vec<_> = (0..WAITING_MAX)
+        let waiting: Vec<_> = (0..MAX)
             .map(|n| {
                 let passwords = passwords.clone();
                 tokio::spawn(async move { passwords.run(Flow::default(), move || n).await })
             })
             .collect();
-        while passwords.inner.queue.lock().waiting.len() < WAITING_MAX {
+        while passwords.inner.queue.lock().waiting.len() < MAX {
             tokio::task::yield_now().await;
         }
         let refused = passwords.run(Flow::default(), || ()).await.unwrap_err();
-        assert_eq!(refused.message(), status::too_many_requests().message());
+        assert_eq!(refused.message(), status::too_many_logins().message());
         for waits in &waiting[1..] {
             waits.abort();
         }

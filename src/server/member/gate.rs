@@ -47,8 +47,8 @@ impl Member {
 
     /// Returns the cost of a command. Rejects one that would exceed a quota, and raises the alarm.
     async fn check_quota(&self, command: &Command) -> Result<u64, RequestError> {
-        let (quota, sizes) = (self.shared.quota(self.limits.quota), self.shared.sizes());
         if let Command::V2(request) = command {
+            let (quota, sizes) = (self.shared.quota(self.limits.quota), self.shared.sizes());
             // Deletes and TTL refreshes need no space.
             if !matches!(&*request.method, "PUT" | "POST") || request.refresh == Some(true) {
                 return Ok(0);
@@ -61,7 +61,13 @@ impl Member {
             return if is_over { Err(RequestError::OverQuota) } else { Ok(cost) };
         }
         let cost = quota::cost(command);
-        let Some(limit) = quota.exceeded(sizes, cost) else { return Ok(cost) };
+        self.check_cost(cost).await.map(|()| cost)
+    }
+
+    /// Rejects a v3 write whose `cost` would exceed a quota, and raises the alarm.
+    pub async fn check_cost(&self, cost: u64) -> Result<(), RequestError> {
+        let (quota, sizes) = (self.shared.quota(self.limits.quota), self.shared.sizes());
+        let Some(limit) = quota.exceeded(sizes, cost) else { return Ok(()) };
         let is_raised = self.published().alarms.has(self.id(), pb::AlarmType::Nospace);
         if !is_raised && self.check_serving().is_ok() {
             self.shared.raise_nospace(limit).await;

@@ -75,6 +75,7 @@ targets! {
     saved_index 1000,
     snap 1000,
     token 1000,
+    txn_outline 3000,
     v2_request 1000,
     v2_store 1000,
     wal 1000,

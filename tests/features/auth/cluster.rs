@@ -32,7 +32,7 @@ fn api(cluster: &Cluster, node: Node) -> Api {
 }
 
 /// Logged in on a member, which may still be starting.
-async fn session(cluster: &Cluster, node: Node, user: &str) -> Session {
+pub async fn session(cluster: &Cluster, node: Node, user: &str) -> Session {
     session_with(cluster, node, user, &password(user)).await
 }
 

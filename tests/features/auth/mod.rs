@@ -7,6 +7,7 @@
 
 mod access;
 mod advisories;
+mod burst;
 mod call;
 mod cluster;
 mod etcdctl;

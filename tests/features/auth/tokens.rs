@@ -13,6 +13,7 @@ use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::kit::deadlines::BRIEFLY;
 use crate::kit::login::{Session, User, login, password, secured, secured_with};
+use crate::kit::rig::wait_for;
 use crate::kit::server::{GrpcError, Kind, and_etcd, error, get, said, subjects};
 
 pub const USER: User = ("user", &[(Type::Readwrite, "k", "")]);
@@ -23,6 +24,22 @@ pub fn invalid() -> GrpcError {
 
 pub fn failed() -> GrpcError {
     error(Code::InvalidArgument, "etcdserver: authentication failed, invalid user ID or password")
+}
+
+#[tokio::test]
+async fn a_password_in_the_place_of_the_name_is_not_logged() {
+    let (member, _) = secured_with(Kind::Redb, &["--log-level=debug"], &[USER]).await;
+    let secret = password("user");
+    assert_eq!(login(&member.api(), &secret, "user").await, Err(failed()));
+    assert_eq!(login(&member.api(), "user", "wrong").await, Err(failed()));
+    let log = wait_for("both refusals in the log", || async {
+        let log = std::fs::read_to_string(member.scratch().join("log")).unwrap();
+        if log.matches("invalid password").count() == 2 { Ok(log) } else { Err(log) }
+    })
+    .await;
+    assert!(!log.contains(&secret), "{log}");
+    let names_user = |line: &str| line.contains("invalid password") && line.contains(r#":"user""#);
+    assert!(log.lines().any(names_user), "{log}");
 }
 
 #[tokio::test]

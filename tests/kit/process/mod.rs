@@ -6,6 +6,7 @@ mod daemon;
 mod files;
 mod http;
 mod setup;
+pub mod usage;
 
 pub use client::{Client, revision};
 pub use daemon::Daemon;

@@ -2,10 +2,12 @@
 
 use axum::response::Response;
 use futures_util::future::BoxFuture;
+use quorate_core::txn_outline::Outline;
 use quorate_proto::methods::Method;
 use tonic::Status;
 
-use super::{Call, JsonRequest, reply};
+use super::body::decoded;
+use super::{Call, JsonRequest, reply, too_large};
 use crate::api::grpc;
 
 /// Calls one method. Only these functions depend on the method's message types, so the code around
@@ -41,11 +43,12 @@ macro_rules! calling {
     (Unary $service:ident $method:path) => {
         Handler::Single(|all, request| Ok(reply::text($method(&all.$service, request.read()?))))
     };
-    (large $service:ident $method:path) => {
+    (large $service:ident $method:path $(, unless $refusal:ident)?) => {
         Handler::Stream(|all, call| {
             Box::pin(async move {
                 let encoding = call.encoding;
                 let (request, body) = call.single().await?;
+                $($refusal(all, &request).await?;)?
                 let (metadata, extensions, request) = request.read()?.into_parts();
                 let origin = grpc::RequestContext { metadata: &metadata, extensions: &extensions };
                 let serving = $method(&all.$service, origin, request);
@@ -79,6 +82,19 @@ macro_rules! calling {
     };
 }
 
+/// Fails for a transaction that is too large to be valid, without decoding it whole.
+async fn refuse_oversized(all: &grpc::TonicRoutes, request: &JsonRequest) -> Result<(), Status> {
+    let JsonRequest { metadata, extensions, text: Some(text), receive_max } = request else {
+        return Ok(());
+    };
+    let outline = decoded::<Outline>(text)?;
+    if outline.encoded_len() > *receive_max {
+        return Err(too_large(outline.encoded_len(), *receive_max));
+    }
+    let Some(txn) = grpc::OversizedTxn::of(&all.access, outline) else { return Ok(()) };
+    Err(txn.refuse(&all.access, grpc::RequestContext { metadata, extensions }).await)
+}
+
 fn handler(method: Method) -> Handler {
     macro_rules! by_call_type {
         ($($method:ident $kind:ident $service:ident $handler:path, $name:ident $types:tt;)*) => {
@@ -91,7 +107,7 @@ fn handler(method: Method) -> Handler {
     match method {
         Method::Range => calling!(large kv grpc::kv::Kv::serve_range),
         Method::DeleteRange => calling!(large kv grpc::kv::Kv::serve_delete),
-        Method::Txn => calling!(large kv grpc::kv::Kv::serve_txn),
+        Method::Txn => calling!(large kv grpc::kv::Kv::serve_txn, unless refuse_oversized),
         Method::LeaseTimeToLive => calling!(large lease grpc::lease::Lease::serve_time_to_live),
         Method::LeaseLeases => calling!(large lease grpc::lease::Lease::serve_leases),
         Method::Watch => calling!(lines watch grpc::watch::Watch::open_json),

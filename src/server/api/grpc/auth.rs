@@ -10,7 +10,8 @@ use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
 use super::applied_response::{FromReply, propose};
-use super::call::unary;
+use super::call::{RequestContext, unary};
+use super::failover;
 use crate::access::Access;
 use crate::admission::address_of;
 use crate::auth::identity::Principal;
@@ -92,8 +93,12 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthenticateRequest>,
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let address = address_of(request.extensions());
+        let repeats = failover::repeats_calls(RequestContext::of(&request));
         let run = |r, _| self.0.log_in(r, address);
-        unary(&self.0, Method::Authenticate, |_| false, request, run).await
+        match unary(&self.0, Method::Authenticate, |_| false, request, run).await {
+            Err(status) if repeats => Err(failover::failed_login(status).await),
+            answer => answer,
+        }
     }
 
     async fn user_add(

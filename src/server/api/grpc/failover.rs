@@ -14,7 +14,11 @@ use super::call::{InternalCall, RequestContext};
 use super::deadline;
 use crate::auth::identity::FROM_GATEWAY;
 use crate::member::{Member, refusable};
-use crate::status;
+use crate::status::{self, Kind};
+
+/// How long an overloaded member delays the refusal of a login. The Go client makes 100 attempts,
+/// at most 25 ms apart.
+const OVERLOAD_PAUSE: Duration = Duration::from_secs(1);
 
 /// etcd's Go client sends this header with every call. Quorate's client sends it while it has
 /// another endpoint to try.
@@ -27,13 +31,32 @@ pub async fn await_leader(member: &Member) -> Result<(), Status> {
     in_time.map(drop).map_err(|_| status::no_leader())
 }
 
-/// Whether the client is known to retry a refused call on its next endpoint.
-pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
+/// Whether the client is known to repeat a call that fails with [`status::no_connection`].
+pub fn repeats_calls(origin: RequestContext<'_>) -> bool {
     let headers = origin.metadata.as_ref();
-    member.limits().fast_failover
-        && headers.contains_key(&CLIENT_VERSION)
+    headers.contains_key(&CLIENT_VERSION)
         // A JSON client does not, but `--proxy` marks the gRPC calls that it relays in the same way.
         && headers.get(&FROM_GATEWAY).is_none_or(|accepted| accepted == "application/grpc")
+}
+
+/// Returns the error of a failed login for a client that [`repeats_calls`].
+///
+/// The Go client logs in for each stream that it opens. If that fails with one of etcd's errors,
+/// even a timeout, it ends the stream's watches for good. A repeated login at worst leaves an
+/// unused token, so every temporary failure becomes the error on which the client tries again.
+pub async fn failed_login(status: Status) -> Status {
+    match Kind::of(&status) {
+        Some(Kind::Overloaded) => tokio::time::sleep(OVERLOAD_PAUSE).await,
+        Some(Kind::Stopped | Kind::Interrupted) => {}
+        _ => return status,
+    }
+    status::no_connection()
+}
+
+/// Whether the client is known to retry a refused call on its next endpoint.
+pub fn moves_on(member: &Member, origin: RequestContext<'_>) -> bool {
+    member.limits().fast_failover
+        && repeats_calls(origin)
         // An internal call is never refused, because its outer call may already have had an effect.
         && origin.extensions.get::<InternalCall>().is_none()
 }
@@ -95,6 +118,27 @@ mod tests {
 
     use super::super::call::tests::member;
     use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn a_login_is_repeated_after_each_temporary_failure() {
+        for (failure, pause) in [
+            (status::too_many_logins(), OVERLOAD_PAUSE),
+            (status::too_many_requests(), OVERLOAD_PAUSE),
+            (status::proposal_dropped(), OVERLOAD_PAUSE),
+            (status::timeout(), Duration::ZERO),
+            (status::timeout_due_to_leader_fail(), Duration::ZERO),
+            (status::stopped(), Duration::ZERO),
+        ] {
+            let started = tokio::time::Instant::now();
+            let sent = failed_login(failure.clone()).await;
+            assert_eq!(sent.message(), status::no_connection().message(), "{failure}");
+            assert_eq!(started.elapsed(), pause, "{failure}");
+        }
+        // A client that requires a leader has asked to be told that there is none.
+        for failure in [status::auth_failed(), status::auth_not_enabled(), status::no_leader()] {
+            assert_eq!(failed_login(failure.clone()).await.message(), failure.message());
+        }
+    }
 
     #[test]
     fn only_a_marked_grpc_call_moves_on() {

@@ -18,7 +18,7 @@ use tonic::Status;
 use super::call::{InternalCall, RequestContext};
 use super::concurrency::Queue;
 use super::range_stream::ChunkedRange;
-use super::{deadline, exempt};
+use super::{OversizedTxn, deadline, exempt};
 use crate::access::{Access, check};
 use crate::actors::watch::Permit;
 use crate::admission::limited_client;
@@ -53,6 +53,9 @@ async fn judge(
     principal: &Principal,
     request: &AnyRequest,
 ) -> Result<Turn, Status> {
+    if let Some(txn) = request.downcast_ref::<OversizedTxn>() {
+        return Err(txn.error());
+    }
     let (queued, mut all) = (queued_key(request), Operations::new());
     let mut principal = principal;
     let of_lock;

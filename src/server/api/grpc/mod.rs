@@ -38,6 +38,7 @@ pub mod limits;
 pub mod lock;
 pub mod maintenance;
 pub mod monitor;
+mod oversized;
 mod range_stream;
 pub mod read;
 mod request_buffer;
@@ -55,6 +56,7 @@ pub mod watch;
 
 pub use self::call::{ChargedResponse, InternalCall, RequestContext};
 pub use self::failover::CLIENT_VERSION;
+pub use self::oversized::OversizedTxn;
 pub use self::request_buffer::RequestBuffer;
 pub use self::response_stream::Responses;
 pub use self::tonic_routes::TonicRoutes;

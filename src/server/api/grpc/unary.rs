@@ -27,7 +27,7 @@ use super::lease::Lease;
 use super::read::{Answer, Encoded, Encoding};
 use super::request_message::length_of;
 use super::tonic_routes::decompressed;
-use super::{Responses, range_stream};
+use super::{OversizedTxn, Responses, range_stream};
 use crate::admission::metered_body::{self, PREFIX};
 use crate::auth::identity::Principal;
 
@@ -113,7 +113,12 @@ impl UnaryServices {
             Method::RangeStream => Box::pin(self.range_stream(origin, message, encoding)).await?,
             Method::Put => respond!(kv.serve_put(origin, decoded(message)?, memory).map_ok(whole)),
             Method::DeleteRange => respond!(kv.serve_delete(origin, decoded(message)?)),
-            Method::Txn => respond!(kv.serve_txn(origin, decoded(message)?)),
+            Method::Txn => {
+                if let Some(txn) = OversizedTxn::of_message(&kv.0, &message)? {
+                    return Err(Box::pin(txn.refuse(&kv.0, origin)).await);
+                }
+                respond!(kv.serve_txn(origin, decoded(message)?))
+            }
             Method::LeaseTimeToLive => {
                 respond!(Box::pin(lease.serve_time_to_live(origin, decoded(message)?)))
             }

@@ -25,6 +25,7 @@ mod scratch;
 mod snap;
 mod token;
 mod tools;
+mod txn;
 mod v2;
 mod wal;
 
@@ -48,5 +49,6 @@ pub use saved_index::saved_index;
 pub use snap::{snap, v2_store};
 pub use token::token;
 pub use tools::{command_line, ctl_line, dump, failpoint_request, metrics_page};
+pub use txn::txn_outline;
 pub use v2::v2_request;
 pub use wal::{wal, wal_crash, wal_records};

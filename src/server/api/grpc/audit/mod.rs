@@ -15,6 +15,7 @@ pub use self::revoked::Revoked;
 pub use self::subject::Audited;
 use quorate_telemetry::metrics::{CODES, GrpcCall, Method};
 
+use super::OversizedTxn;
 use super::call::{InternalCall, RequestContext};
 use crate::access::{Access, Authorize};
 use crate::admission::client_of;
@@ -77,6 +78,7 @@ fn class_of(method: Method, request: &dyn Any, of: &Subject) -> Class {
             Class::Routine
         }
         Method::Alarm if request.downcast_ref().is_some_and(lists_alarms) => Class::Read,
+        Method::Txn if request.downcast_ref().is_some_and(OversizedTxn::writes) => Class::Always,
         Method::Txn if !of.changes_keys() => Class::Read,
         _ if method.is_read_only() && !method.is_sensitive() => Class::Read,
         _ => Class::Always,

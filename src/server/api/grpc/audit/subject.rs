@@ -11,6 +11,7 @@ use quorate_proto::{
 
 use super::Revoked;
 use crate::access::Access;
+use crate::api::grpc::OversizedTxn;
 use crate::api::grpc::range_stream::ChunkedRange;
 use crate::audit::{Action, KeyOp, Op, Record, Subject, Txn};
 
@@ -148,6 +149,7 @@ subjects! { |access, it|
 }
 
 without_subject! {
+    OversizedTxn,
     pb::LeaseLeasesRequest, pb::MemberListRequest, pb::StatusRequest, pb::DefragmentRequest,
     pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest, pb::AuthEnableRequest,
     pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
