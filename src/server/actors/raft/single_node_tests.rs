@@ -300,11 +300,11 @@ fn the_commit_index_is_written_after_a_tick_without_entries_or_at_a_stop() {
             last_index(&rig.raft).await;
             written(rig).await;
             last_index(&rig.raft).await;
-            rig.raft.send(Tick { is_late: false }).await.unwrap();
+            rig.raft.send(Tick).await.unwrap();
             assert!(rig.raft.send(CommitWaits).await.unwrap());
             match stops {
                 true => rig.raft.do_send(SaveCommit),
-                false => rig.raft.do_send(Tick { is_late: false }),
+                false => rig.raft.do_send(Tick),
             }
             assert!(!rig.raft.send(CommitWaits).await.unwrap());
             tokio::time::resume();
