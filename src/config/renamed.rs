@@ -14,6 +14,10 @@ use super::notice::Notice;
 use super::slot::{Refusal, Slot};
 use super::{Config, validate};
 
+/// The advice about an old name while the cluster version is held.
+const KEEP: &str =
+    "keep this name while the cluster version is held, because your etcd may refuse the new one";
+
 /// A name that etcd 3.7 no longer has.
 #[derive(Clone, Copy)]
 pub(super) struct Old {
@@ -191,14 +195,19 @@ impl Renamed {
                 Now::Gate(gate) => gate.name(),
                 _ => old.flag().name,
             };
-            // During a hold, a rollback is possible, and the old etcd would reject the new name.
-            let until = match config.extra().hold_cluster_version {
-                true => "keep it until the move from etcd is complete, and then ",
-                false => "",
+            // During a hold, a rollback is possible, and the old etcd may refuse the new name. So
+            // that name is given only after the hold.
+            let holds = config.extra().hold_cluster_version;
+            let instead = |switch| match holds {
+                true => KEEP.to_owned(),
+                false => format!("use {}", old.replacement(form, switch)),
             };
-            let instead = |switch| format!("{until}use {}", old.replacement(form, switch));
             let advice = if is_empty(value) || matches!(old.now, Now::PackageLevels) {
                 format!(" and has no effect; {}", instead(false))
+            } else if self.new.contains(new) && holds {
+                format!(
+                    " and ignored, because {new} is set too; keep only the name that your etcd knows"
+                )
             } else if self.new.contains(new) {
                 format!(" and ignored, because {new} is set too; remove it")
             } else {
@@ -211,7 +220,8 @@ impl Renamed {
                     // This is not an error, because etcd 3.7 starts whatever the value of such a
                     // variable or key.
                     _ => {
-                        format!(" and ignored, because {value} is invalid; {}", instead(true))
+                        let cure = if holds { "correct it".to_owned() } else { instead(true) };
+                        format!(" and ignored, because {value} is invalid; {cure}")
                     }
                 }
             };

@@ -17,6 +17,7 @@ pub mod cluster;
 pub mod command;
 pub mod compare;
 pub mod disk_space;
+pub mod etcd_changes;
 pub mod event;
 pub mod header;
 pub mod integrity;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use quorate_client::{Method, methods};
 use quorate_inspect::{Directory, Keys, UsageRequest};
-use quorate_proto::etcdserverpb as pb;
+use quorate_proto::{etcdserverpb as pb, quoratepb};
 use serde::Serialize;
 
 use crate::access::Access;
@@ -17,7 +17,7 @@ pub use crate::problems::{Problem, Severity};
 use crate::roster::{Listed, Roster};
 use crate::trends::FSYNCS_MIN;
 use crate::verdict::{Claim, Health, Verdict, no_quorum};
-use crate::{Cluster, GivenEndpoint, Member, Silence, leader, settled};
+use crate::{Cluster, GivenEndpoint, Member, Silence, leader, refusals, settled};
 
 const PREFIXES_SHOWN: usize = 10;
 /// Free space in a database file is only mentioned above this size.
@@ -115,6 +115,7 @@ pub(crate) async fn examine(mut access: Access, checks: Checks) -> Report {
     report.add_way_back(&cluster);
     report.add_risks(&cluster);
     report.notes.extend(of_limits(&cluster).1);
+    report.add_refusals(&access, &roster, &cluster).await;
     access.patience = checks.timeout;
     let mut unequal_hashes = None;
     if checks.hash {
@@ -268,6 +269,34 @@ impl Report {
                 self.skip(check, "it has no metric for its expiry");
             }
         }
+    }
+
+    /// Names the clients that were refused a call which an older etcd allows.
+    async fn add_refusals(&mut self, access: &Access, roster: &Roster, cluster: &Cluster) {
+        let mut found = Vec::new();
+        for (listed, member) in roster.members.iter().zip(&cluster.members) {
+            if !member.metrics.as_ref().is_some_and(|it| it.signs.has_refusals) {
+                continue;
+            }
+            let (name, request) = (member.called(), quoratepb::ListRefusalsRequest {});
+            let asked = listed.ask(
+                access,
+                |server| server.client.call(methods::LIST_REFUSALS, &request),
+                |reply| reply.header,
+            );
+            match asked.await {
+                Ok((reply, _)) => {
+                    found.extend(reply.refusals.into_iter().map(|it| (name.clone(), it)));
+                }
+                Err(error) => self.skip(
+                    format!("the clients that {name} has refused what an older etcd allows"),
+                    format!("{}. Ask as a user with the role root, or read its log", error.message),
+                ),
+            }
+        }
+        let (problems, notes) = refusals::judge(found);
+        self.problems.extend(problems);
+        self.notes.extend(notes);
     }
 
     fn add_backup(&mut self, cluster: &Cluster) {

@@ -15,6 +15,7 @@ pub mod leader;
 pub mod limits;
 mod metrics;
 mod problems;
+mod refusals;
 mod roster;
 mod survey;
 mod target;

@@ -104,6 +104,8 @@ pub(super) struct Signs {
     pub cluster_version: Option<String>,
     pub holds_version: bool,
     pub has_v2_keys: bool,
+    /// Whether it has refused a call that an older etcd allows.
+    pub has_refusals: bool,
     pub would_found_alone: bool,
     /// Whether it was started with `--force-new-cluster`.
     pub is_forced: bool,
@@ -387,6 +389,7 @@ impl Metrics {
                 limits: Limits::read(&page),
                 transfers: Transfer::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),
+                has_refusals: page.sum("quorate_older_etcd_refusals_total") > Some(0.0),
                 is_forced: is_set("quorate_started_with_force_new_cluster"),
                 would_force: is_set("quorate_would_force_new_cluster"),
                 would_found_alone: is_set("quorate_would_found_alone"),

@@ -1,9 +1,11 @@
-//! Selects the rows of docs/differences.md that apply to a cluster's settings and data.
+//! Selects what applies to a cluster's release, settings and data: of the rows of
+//! docs/differences.md, and of the changes between etcd's releases.
 
 use quorate_config::{AuthToken, Config};
 use quorate_core::apply::StateMachine;
 use quorate_core::cluster::cluster_version;
-use quorate_core::cluster::membership::server_version;
+use quorate_core::cluster::membership::{Version, server_version};
+use quorate_core::etcd_changes::{CHANGES, Change, MEMBER_LIST, Scope};
 
 use crate::settings::Invocation;
 
@@ -72,12 +74,39 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
         ),
         (
             machine.auth.enabled(),
-            "As in etcd 3.7, the member list and the status need a login. Older releases of etcdctl \
-             send none for `endpoint ... --cluster`: list the endpoints, or use `quorate ctl`.",
-        ),
-        (
-            machine.auth.enabled(),
             "A grant that narrows a permission may be refused until the wider one is revoked.",
         ),
     ])
+}
+
+/// The warnings for the clients of `release`. Without `config`, the defaults count.
+pub fn for_clients(release: Version, config: Option<&Config>, has_auth: bool) -> Vec<String> {
+    let is_list_open = config.is_some_and(|it| it.extra().member_list_without_login);
+    let applies = |change: &&Change| match change.scope {
+        _ if !change.is_later_than(release) || change.id == MEMBER_LIST && is_list_open => false,
+        Scope::All => true,
+        Scope::Auth => has_auth,
+        Scope::Json => config.is_none_or(|it| it.listen.grpc_gateway),
+    };
+    CHANGES.iter().filter(applies).filter_map(Change::advice).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_are_warned_only_of_what_the_settings_leave_open() {
+        let warns = |config: &Config, has_auth, text| {
+            let release = Version::parse("3.5.21").unwrap();
+            for_clients(release, Some(config), has_auth).concat().contains(text)
+        };
+        let mut config = Config::default();
+        assert!(warns(&config, true, "Patroni") && warns(&config, false, "JSON"));
+        assert!(!warns(&config, false, "login"));
+        config.extra_mut().member_list_without_login = true;
+        config.listen.grpc_gateway = false;
+        assert!(!warns(&config, true, "Patroni") && !warns(&config, true, "JSON"));
+        assert!(warns(&config, true, "compaction"));
+    }
 }

@@ -118,6 +118,8 @@ pub struct Report {
     pub warnings: Vec<String>,
     /// The documented differences from etcd that affect this cluster.
     pub differences: Vec<String>,
+    /// What changes for the clients of this etcd release.
+    pub clients: Vec<String>,
 }
 
 impl Report {
@@ -132,7 +134,13 @@ impl Report {
             )
         };
         let steps = steps.chain(with_hash.then_some(Hash)).map(pending).collect();
-        Report { steps, cost: Vec::new(), warnings: Vec::new(), differences: Vec::new() }
+        Report {
+            steps,
+            cost: Vec::new(),
+            warnings: Vec::new(),
+            differences: Vec::new(),
+            clients: Vec::new(),
+        }
     }
 
     /// Records the result of a step. `Ok` holds a description of what the step has proved.
@@ -185,6 +193,10 @@ impl Report {
         }
         for (heading, items) in [
             ("Warnings:", &self.warnings),
+            (
+                "Warnings for the clients of this etcd (docs/operations/migration.md has all):",
+                &self.clients,
+            ),
             (
                 "Differences that touch this cluster (docs/differences.md has all):",
                 &self.differences,

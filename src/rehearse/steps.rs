@@ -3,6 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use quorate_backup::read::Replayer;
+use quorate_config::Config;
+use quorate_core::cluster::membership::Version;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
 use quorate_health::{Cluster, Id, Member};
@@ -51,6 +53,7 @@ pub fn run(
         surveyed.as_ref().map_or(Err(no_endpoints()), |it| it.as_ref().map_err(Stop::clone));
     report.record(Step::Cluster, found.clone().and_then(cluster::check));
     let running = live.map(|live| running_member(found?, member, live)).transpose();
+    let config = settings.as_ref().ok().map(|settings| (*settings.config).clone());
     let checked = settings.and_then(|settings| {
         report.differences = differences::of_settings(&settings.config, &settings.invocation);
         report.warnings.clone_from(&settings.warnings);
@@ -64,9 +67,20 @@ pub fn run(
     );
     check_signal()?;
     let etcd = running.ok().flatten().filter(|(member, _)| !member.runs_quorate());
-    let release = etcd.and_then(|(member, _)| minor_of(member.api_version()?));
-    let mut rehearsal =
-        Rehearsal { cli, context, live, files, etcd_binary, release, scratch, report };
+    let version = etcd.and_then(|(member, _)| member.api_version());
+    let (release, version) = (version.and_then(minor_of), version.and_then(Version::parse));
+    let mut rehearsal = Rehearsal {
+        cli,
+        context,
+        live,
+        files,
+        etcd_binary,
+        release,
+        version,
+        config,
+        scratch,
+        report,
+    };
     rehearsal.announce()?;
     if let Err(stop) = rehearsal.run() {
         rehearsal.report.record(Step::Data, Err(stop));
@@ -126,6 +140,10 @@ struct Rehearsal<'a> {
     etcd_binary: Option<PathBuf>,
     /// The minor version of the running etcd.
     release: Option<String>,
+    /// Its whole version.
+    version: Option<Version>,
+    /// The member's settings, if they are given and valid.
+    config: Option<Config>,
     scratch: Scratch<'a>,
     report: Report,
 }
@@ -199,6 +217,11 @@ impl<'a> Rehearsal<'a> {
         let staging = Staging::check(&plan)?.begin(&plan.from, &context.job())?;
         let (mut copy, mut expected) = self.open_copy(&plan, &staging.work())?;
         self.report.differences.extend(differences::of_data(&copy.machine));
+        // Without a running etcd, the cluster version stands for the first release that has it.
+        if let Some(release) = self.version.or(copy.machine.members.cluster_version) {
+            let has_auth = copy.machine.auth.enabled();
+            self.report.clients = differences::for_clients(release, self.config.as_ref(), has_auth);
+        }
 
         let directories = self.directories(&copy);
         let replayed = self.live().and_then(|live| {

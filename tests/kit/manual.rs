@@ -1,7 +1,8 @@
 //! Extracts commands from the manual, so that tests run its procedures as an operator would.
 //!
 //! A page marks a command with [`MARK`], directly after a code span or on the line before a code
-//! block. The text around a command can therefore change freely.
+//! block. The text around a command can therefore change freely. Other marks enclose what a test
+//! generates.
 
 const MARK: &str = "<!-- tested -->";
 
@@ -57,4 +58,22 @@ pub fn command(section: &str, words: &str, changes: &[(&str, &str)]) -> String {
 /// The flags with which a survivor of a lost quorum starts.
 pub fn forcing_flags() -> Vec<String> {
     command("Lost quorum", "--force-new-cluster", &[]).split(' ').map(str::to_owned).collect()
+}
+
+/// Checks that a page has `text` between the comments `NAME: begin` and `NAME: end`. With
+/// `REWRITE_DOCS=1`, it writes the text there instead.
+pub fn assert_generated(page: &str, name: &str, text: &str) {
+    let path = format!("{}/{page}", env!("CARGO_MANIFEST_DIR"));
+    let document = std::fs::read_to_string(&path).unwrap();
+    let begin = document.find(&format!("<!-- {name}: begin")).expect("a mark at the beginning");
+    let begin = begin + document[begin..].find('\n').expect("the mark is a line") + 1;
+    let end = document.find(&format!("<!-- {name}: end -->")).expect("a mark at the end");
+    let text = format!("\n{text}\n");
+    if document[begin..end] != text {
+        assert!(
+            std::env::var_os("REWRITE_DOCS").is_some(),
+            "{page} is out of date: run this test with REWRITE_DOCS=1. It should have:\n{text}"
+        );
+        std::fs::write(path, format!("{}{text}{}", &document[..begin], &document[end..])).unwrap();
+    }
 }

@@ -109,13 +109,23 @@ impl Member {
         Self::serving(kind, Setup { client_scheme: "https", ..Setup::new(flags) }, Some(dial)).await
     }
 
+    /// A member of this etcd, of any release. Like [`Kind::Etcd34`], it may not have its cluster
+    /// version yet.
+    pub async fn of_etcd(program: &Path) -> Member {
+        Self::running(Kind::Etcd34, Setup { program: program.into(), ..Setup::new(&[]) }, None)
+            .await
+    }
+
     /// Starts a member on the files in `data`, which lies in `dir`.
     pub async fn over(kind: Kind, dir: TempDir, data: PathBuf, flags: &[&str]) -> Member {
         Self::serving(kind, Setup { data, ..Setup::in_dir(dir, flags) }, None).await
     }
 
-    async fn serving(kind: Kind, mut setup: Setup, dial: Option<Dial>) -> Member {
-        setup.program = kind.program();
+    async fn serving(kind: Kind, setup: Setup, dial: Option<Dial>) -> Member {
+        Self::running(kind, Setup { program: kind.program(), ..setup }, dial).await
+    }
+
+    async fn running(kind: Kind, mut setup: Setup, dial: Option<Dial>) -> Member {
         setup.name = "default".to_owned();
         let mut usual = [&["--logger=zap"][..], &CHEAP].concat();
         if kind == Kind::Memory {

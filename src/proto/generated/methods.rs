@@ -83,6 +83,7 @@ methods! {
     AddLimit "/quoratepb.Limits/AddLimit" [] Info { service: Service::Limits, name: "AddLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
     RemoveLimit "/quoratepb.Limits/RemoveLimit" [] Info { service: Service::Limits, name: "RemoveLimit", call_type: CallType::Unary, read_only: false, idempotent: true, sensitive: false, waits: false };
     ListClients "/quoratepb.Clients/ListClients" [] Info { service: Service::Clients, name: "ListClients", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
+    ListRefusals "/quoratepb.Clients/ListRefusals" [] Info { service: Service::Clients, name: "ListRefusals", call_type: CallType::Unary, read_only: true, idempotent: false, sensitive: false, waits: false };
 }
 
 #[doc(hidden)]
@@ -154,6 +155,7 @@ macro_rules! with_methods {
             AddLimit Unary limits $crate::quoratepb::limits_server::Limits::add_limit, ADD_LIMIT($crate::quoratepb::AddLimitRequest, $crate::quoratepb::ChangeLimitResponse);
             RemoveLimit Unary limits $crate::quoratepb::limits_server::Limits::remove_limit, REMOVE_LIMIT($crate::quoratepb::RemoveLimitRequest, $crate::quoratepb::ChangeLimitResponse);
             ListClients Unary clients $crate::quoratepb::clients_server::Clients::list_clients, LIST_CLIENTS($crate::quoratepb::ListClientsRequest, $crate::quoratepb::ListClientsResponse);
+            ListRefusals Unary clients $crate::quoratepb::clients_server::Clients::list_refusals, LIST_REFUSALS($crate::quoratepb::ListRefusalsRequest, $crate::quoratepb::ListRefusalsResponse);
         }
     };
 }

@@ -403,6 +403,46 @@ pub struct ListClientsResponse {
     #[prost(bool, tag = "4")]
     pub is_kubernetes: bool,
 }
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ListRefusalsRequest {}
+/// A call of one client that the member has refused, and that an older etcd allowed.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct Refusal {
+    /// The name of the change in etcd.
+    #[prost(string, tag = "1")]
+    pub change: ::prost::alloc::string::String,
+    /// What has changed, and what to do.
+    #[prost(string, tag = "2")]
+    pub advice: ::prost::alloc::string::String,
+    #[prost(string, tag = "3")]
+    pub method: ::prost::alloc::string::String,
+    #[prost(string, tag = "4")]
+    pub reason: ::prost::alloc::string::String,
+    /// Empty without a valid login.
+    #[prost(string, tag = "5")]
+    pub user: ::prost::alloc::string::String,
+    /// Empty on a unix socket.
+    #[prost(string, tag = "6")]
+    pub address: ::prost::alloc::string::String,
+    /// As the client has sent it. Empty for streams.
+    #[prost(string, tag = "7")]
+    pub user_agent: ::prost::alloc::string::String,
+    #[prost(uint64, tag = "8")]
+    pub count: u64,
+    /// The time since the last refusal.
+    #[prost(uint64, tag = "9")]
+    pub seconds_ago: u64,
+    /// Whether the cluster still had the version of such an etcd, and the client is unlikely to recover by itself.
+    #[prost(bool, tag = "10")]
+    pub needs_action: bool,
+}
+#[derive(Clone, PartialEq, ::prost::Message)]
+pub struct ListRefusalsResponse {
+    #[prost(message, optional, tag = "1")]
+    pub header: ::core::option::Option<super::etcdserverpb::ResponseHeader>,
+    #[prost(message, repeated, tag = "2")]
+    pub refusals: ::prost::alloc::vec::Vec<Refusal>,
+}
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TimeStatus {
@@ -2403,6 +2443,31 @@ pub mod clients_client {
                 .insert(GrpcMethod::new("quoratepb.Clients", "ListClients"));
             self.inner.unary(req, path, codec).await
         }
+        /// The refused calls that an older etcd allowed, since the member's start. Only a few clients are kept for each change.
+        pub async fn list_refusals(
+            &mut self,
+            request: impl tonic::IntoRequest<super::ListRefusalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRefusalsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quoratepb.Clients/ListRefusals",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quoratepb.Clients", "ListRefusals"));
+            self.inner.unary(req, path, codec).await
+        }
     }
 }
 /// Generated server implementations.
@@ -2424,6 +2489,14 @@ pub mod clients_server {
             request: tonic::Request<super::ListClientsRequest>,
         ) -> std::result::Result<
             tonic::Response<super::ListClientsResponse>,
+            tonic::Status,
+        >;
+        /// The refused calls that an older etcd allowed, since the member's start. Only a few clients are kept for each change.
+        async fn list_refusals(
+            &self,
+            request: tonic::Request<super::ListRefusalsRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::ListRefusalsResponse>,
             tonic::Status,
         >;
     }
@@ -2534,6 +2607,51 @@ pub mod clients_server {
                     let inner = self.inner.clone();
                     let fut = async move {
                         let method = ListClientsSvc(inner);
+                        let codec = tonic_prost::ProstCodec::default();
+                        let mut grpc = tonic::server::Grpc::new(codec)
+                            .apply_compression_config(
+                                accept_compression_encodings,
+                                send_compression_encodings,
+                            )
+                            .apply_max_message_size_config(
+                                max_decoding_message_size,
+                                max_encoding_message_size,
+                            );
+                        let res = grpc.unary(method, req).await;
+                        Ok(res)
+                    };
+                    Box::pin(fut)
+                }
+                "/quoratepb.Clients/ListRefusals" => {
+                    #[allow(non_camel_case_types)]
+                    struct ListRefusalsSvc<T: Clients>(pub Arc<T>);
+                    impl<
+                        T: Clients,
+                    > tonic::server::UnaryService<super::ListRefusalsRequest>
+                    for ListRefusalsSvc<T> {
+                        type Response = super::ListRefusalsResponse;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
+                        fn call(
+                            &mut self,
+                            request: tonic::Request<super::ListRefusalsRequest>,
+                        ) -> Self::Future {
+                            let inner = Arc::clone(&self.0);
+                            let fut = async move {
+                                <T as Clients>::list_refusals(&inner, request).await
+                            };
+                            Box::pin(fut)
+                        }
+                    }
+                    let accept_compression_encodings = self.accept_compression_encodings;
+                    let send_compression_encodings = self.send_compression_encodings;
+                    let max_decoding_message_size = self.max_decoding_message_size;
+                    let max_encoding_message_size = self.max_encoding_message_size;
+                    let inner = self.inner.clone();
+                    let fut = async move {
+                        let method = ListRefusalsSvc(inner);
                         let codec = tonic_prost::ProstCodec::default();
                         let mut grpc = tonic::server::Grpc::new(codec)
                             .apply_compression_config(

@@ -105,6 +105,7 @@ permissions! {
     quoratepb::AddLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::RemoveLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ListClientsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::ListRefusalsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ScopeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;

@@ -543,6 +543,8 @@ catalogue! {
     ["Quorate: audit log"]
     audit_written: Counter = "quorate_audit_lines_written_total", [], NONE,
         "Lines written to the audit log.";
+    older_etcd_refusals: CounterVec = "quorate_older_etcd_refusals_total", ["change"], NONE,
+        "Refused calls that an older etcd allows, by the change in docs/operations/migration.md.";
     audit_dropped: Counter = "quorate_audit_lines_dropped_total", [], NONE,
         "Lines that the audit log lacks because its disk was too slow or full.";
     audit_refused: Counter = "quorate_audit_requests_refused_total", [], NONE,

@@ -98,7 +98,8 @@ impl Open {
         serde_json::from_str(&line).unwrap_or_else(|error| panic!("{error}: {line}"))
     }
 
-    async fn whole(mut self) -> Answer {
+    /// Waits for the rest of the answer.
+    pub async fn whole(mut self) -> Answer {
         while let Some(frame) =
             tokio::time::timeout(TIMEOUT, self.body.frame()).await.expect("an end in time")
         {

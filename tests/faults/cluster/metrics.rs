@@ -32,6 +32,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("etcd_http_successful_duration_seconds", "tests/compatibility/v2"),
     ("quorate_compaction_pending_since_timestamp_seconds", "tests/features/metrics/alerts.rs"),
     ("quorate_cluster_version_held", "tests/features/migration/hold.rs"),
+    ("quorate_older_etcd_refusals_total", "tests/compatibility/older"),
     ("quorate_would_found_alone", "tests/features/migration/doctor.rs"),
     ("quorate_started_with_force_new_cluster", "tests/features/maintenance/starts.rs"),
     ("quorate_would_force_new_cluster", "tests/features/maintenance/starts.rs"),

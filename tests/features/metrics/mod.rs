@@ -34,6 +34,7 @@ fn touch_all(m: &Metrics) {
     m.request_seconds(RequestKind::Put, true).record(0.002);
     m.apply_seconds(RequestKind::Put, true).record(0.002);
     m.range_seconds(false).record(0.002);
+    m.older_etcd_refusals.with(&["member-list"]).increment(1);
     m.count_client_request(false, Some("3.7"));
     m.healthcheck.with(&["livez", "serializable_read"]).set(1);
     m.healthchecks.with(&["livez", "serializable_read", "success"]).increment(1);

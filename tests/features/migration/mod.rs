@@ -4,6 +4,7 @@
 pub mod doctor;
 mod gauge;
 mod hold;
+mod refusals;
 mod rehearse;
 mod remedies;
 

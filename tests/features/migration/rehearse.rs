@@ -142,6 +142,10 @@ async fn beside(release: &str) {
     let report = rehearsal.report("passed");
     assert_step(&report, "data", "passed", "keys: 2, leases: 1, users: 1, roles: 1");
     assert_step(&report, "wayBack", "passed", &format!("etcd {release}"));
+    let warns = |text| report["clients"].to_string().contains(text);
+    assert_eq!(warns("--member-list-without-login"), release < "3.6", "{report:#}");
+    assert_eq!(warns("`TimeToLive` with keys"), release == "3.4", "{report:#}");
+    assert_eq!(report["clients"][0].is_null(), release == "3.7.5", "{report:#}");
     let replayed = report["steps"]["traffic"]["text"].as_str().unwrap();
     assert!(replayed.split_once("revisions 65 to ").unwrap().1.parse::<i64>().unwrap() >= last);
     assert!((0..3).all(|server| report["cost"][server]["memoryBytes"].as_u64() > Some(1 << 20)));

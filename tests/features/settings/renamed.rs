@@ -38,6 +38,21 @@ fn assert_renamed(old: &str, new: &str) {
 }
 
 #[test]
+fn under_the_hold_no_warning_advises_a_name_that_the_old_etcd_refuses() {
+    let hold = "--hold-cluster-version";
+    for (answer, new) in [
+        (load(&[hold, "--experimental-corrupt-check-time=1h"], &[]), "--corrupt-check-time"),
+        (load(&[hold, "--experimental-initial-corrupt-check"], &[]), "feature-gates"),
+        (load(&[hold], &[("ETCD_EXPERIMENTAL_MAX_LEARNERS", "x")]), "ETCD_MAX_LEARNERS"),
+        (load(&[hold, "--experimental-max-learners=2", "--max-learners=2"], &[]), "remove it"),
+    ] {
+        let (_, warnings) = outcome(answer);
+        let is_safe = |text: &str| !text.contains(new) && !text.contains(" use ");
+        assert!(matches!(&warnings[..], [only] if is_safe(only)), "{warnings:?}");
+    }
+}
+
+#[test]
 fn old_names_take_effect_with_one_warning() {
     for setting in [
         "backend-bbolt-freelist-type=array",

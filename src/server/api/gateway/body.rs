@@ -254,6 +254,15 @@ fn refused(error: json::Error) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
+/// Whether `status` refuses JSON that etcd 3.4 and 3.5 accept.
+pub fn was_accepted(status: &Status) -> bool {
+    let Some(text) = status.message().strip_prefix("proto:") else { return false };
+    text.contains("): duplicate field ")
+        || text.ends_with(" is already set")
+        || text.ends_with("unexpected token null")
+        || text.contains("): invalid value for bytes field ") && text.ends_with(": [")
+}
+
 /// Re-encodes the JSON values of a body as gRPC-framed messages of type `T`.
 pub struct FramedBody<T> {
     first: Option<T>,

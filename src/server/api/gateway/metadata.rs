@@ -1,10 +1,11 @@
 //! Converts the headers of a request to gRPC metadata.
 //!
 //! Services get only the headers that they read: credentials, headers that begin with
-//! `Grpc-Metadata-`, the deadline, and a marker that the call came through the gateway. etcd's
-//! gateway also forwards the other headers under prefixed names, but no service reads them.
+//! `Grpc-Metadata-`, the deadline, the client's program, and a marker that the call came through
+//! the gateway. etcd's gateway also forwards the other headers under prefixed names, but no service
+//! reads them.
 
-use http::header::AUTHORIZATION;
+use http::header::{AUTHORIZATION, USER_AGENT};
 use http::{HeaderMap, HeaderName};
 use tonic::Status;
 use tonic::metadata::MetadataMap;
@@ -26,10 +27,13 @@ fn is_reserved(name: &str) -> bool {
 /// # Errors
 /// If the `grpc-timeout` header is malformed.
 pub fn of(headers: &HeaderMap) -> Result<MetadataMap, Status> {
-    let mut metadata = HeaderMap::with_capacity(4);
+    let mut metadata = HeaderMap::with_capacity(6);
     let accepted = headers.get(http::header::ACCEPT).cloned();
     metadata
         .insert(&FROM_GATEWAY, accepted.unwrap_or_else(|| http::HeaderValue::from_static("*/*")));
+    // A call without this header would count as one of Quorate's own tools.
+    let agent = headers.get(USER_AGENT).cloned();
+    metadata.insert(USER_AGENT, agent.unwrap_or_else(|| http::HeaderValue::from_static("")));
     for (name, value) in headers {
         if name == AUTHORIZATION {
             metadata.append(AUTHORIZATION, value.clone());
@@ -75,6 +79,7 @@ mod tests {
             ("grpc-metadata-", "x"),
             ("grpc-timeout", "5S"),
             ("accept", "application/json"),
+            ("user-agent", "curl"),
             ("token", "not this one"),
             ("cookie", "token=nor this"),
         ] {
@@ -92,6 +97,7 @@ mod tests {
                 ("grpcgateway-accept", "application/json"),
                 ("grpcgateway-authorization", "Bearer token"),
                 ("hasleader", "true"),
+                ("user-agent", "curl"),
             ]
         );
         headers.insert(TIMEOUT, HeaderValue::from_static("soon"));

@@ -26,6 +26,7 @@ use bytes::Bytes;
 use http::header::LOCATION;
 use http::{HeaderValue, StatusCode};
 use prost::Message;
+use quorate_core::etcd_changes;
 use quorate_proto::json::Json;
 use quorate_proto::methods::Method;
 use tonic::metadata::MetadataMap;
@@ -84,9 +85,23 @@ impl Gateway {
                 }
                 let encoding = head.extensions.get().copied().unwrap_or(Encoding::Json);
                 let call = Call { metadata, extensions, body, receive_max, encoding };
-                routes::run(method, &self.services, call).await
+                routes::run(method, &self.services, call).await.unwrap_or_else(|status| {
+                    self.note_loose_json(method, &head, &status);
+                    reply::refused(&status)
+                })
             }
             Err(status) => reply::refused(&status),
+        }
+    }
+
+    /// Notes a failed call if the gateway of an older etcd accepted its JSON.
+    fn note_loose_json(&self, method: Method, head: &http::request::Parts, status: &Status) {
+        if body::was_accepted(status)
+            && let Ok(metadata) = metadata::of(&head.headers)
+        {
+            let origin = grpc::RequestContext { metadata: &metadata, extensions: &head.extensions };
+            let (call, reason) = (etcd_changes::Call::LooseJson, etcd_changes::Reason::Malformed);
+            self.services.access.note_refusal(call, reason, method, origin.caller());
         }
     }
 }

@@ -116,6 +116,10 @@ fn handler(method: Method) -> Handler {
 }
 
 /// Reads the request, calls the service, and returns its response. `method` must have a JSON path.
-pub(super) async fn run(method: Method, services: &grpc::TonicRoutes, call: Call) -> Response {
-    handler(method).run(services, call).await.unwrap_or_else(|status| reply::refused(&status))
+pub(super) async fn run(
+    method: Method,
+    services: &grpc::TonicRoutes,
+    call: Call,
+) -> Result<Response, Status> {
+    handler(method).run(services, call).await
 }

@@ -10,11 +10,17 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::HeaderName;
+use http::header::USER_AGENT;
+use http::{HeaderName, HeaderValue};
 use prost::Message;
 use quorate_core::admission::top::Usage;
 use quorate_core::admission::{Cost, Flow};
-use quorate_proto::etcdserverpb::{LeaseGrantResponse, PutResponse};
+use quorate_core::auth::access::AccessRequest;
+use quorate_core::etcd_changes::Call;
+use quorate_core::types::LeaseId;
+use quorate_proto::etcdserverpb::{
+    LeaseGrantResponse, LeaseRevokeRequest, PutResponse, TxnRequest,
+};
 use quorate_telemetry::metrics::{GrpcCall, Method};
 use quorate_telemetry::spans::{self, Trace};
 use tonic::metadata::MetadataMap;
@@ -24,7 +30,7 @@ use super::audit::{Audited, Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
 use super::{failover, limited, slow_log, traced};
-use crate::access::{Access, Authorize};
+use crate::access::{Access, Authorize, AuthorizeAt, Caller};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
 use crate::auth::identity::{Credentials, Principal};
@@ -54,6 +60,12 @@ impl<'c> RequestContext<'c> {
     /// Returns the token and the client certificate of the call.
     pub fn credentials(self) -> Credentials<&'c str> {
         Credentials::of(self.metadata, self.extensions)
+    }
+
+    /// Returns what the call shows of its client.
+    pub fn caller(self) -> Caller<'c> {
+        let agent = self.metadata.as_ref().get(USER_AGENT).map(HeaderValue::as_bytes);
+        Caller { credentials: self.credentials(), remote: remote(self.extensions), agent }
     }
 
     /// Returns the call's flow: the user and connection that identify it in fair queues.
@@ -202,6 +214,20 @@ trait AnyRequest: AnyMessage + Authorize + Audited {}
 
 impl<Q: AnyMessage + Authorize + Audited> AnyRequest for Q {}
 
+/// What a request asks for, if it is of a kind whose permissions etcd has changed.
+fn asked_by(method: Method, request: &dyn AnyRequest) -> Option<AccessRequest<'_>> {
+    let message = request.message();
+    match (method, request.checked_at()) {
+        (Method::Txn, _) => message.downcast_ref::<TxnRequest>().map(AccessRequest::Txn),
+        (Method::LeaseRevoke, _) => (message.downcast_ref::<LeaseRevokeRequest>())
+            .map(|revoke| AccessRequest::LeaseRevoke(LeaseId(revoke.id))),
+        // These need the permission of `Status`, but no etcd has them.
+        (Method::Metrics | Method::RevisionTimes, _) => None,
+        (_, AuthorizeAt::Ingress(asked)) => Some(asked),
+        _ => None,
+    }
+}
+
 /// Adapts [`run_unary`] to tonic's request and response types.
 pub async fn unary<Q: Message + Authorize + Audited, R: Message + 'static, F>(
     access: &Access,
@@ -272,6 +298,8 @@ struct UnaryCall<'c> {
     excerpt: slow_log::Excerpt,
     request_bytes: usize,
     refusable: Option<failover::Refusable>,
+    /// Set if an older etcd asked less of the caller.
+    changed: Option<Call>,
     audit: Option<Box<CallRecord>>,
     used: UsageGuard<'c>,
     receipt: Receipt,
@@ -310,6 +338,7 @@ impl<'c> UnaryCall<'c> {
             excerpt: slow_log::Excerpt::of(message),
             request_bytes,
             refusable: failover::Refusable::of(member, method, origin, key, request_bytes),
+            changed: None,
             audit,
             used: UsageGuard { member, labels, usage: Usage::request(request_bytes) },
             receipt: Receipt::default(),
@@ -325,7 +354,11 @@ impl<'c> UnaryCall<'c> {
     /// Authenticates the caller, checks the permissions that can be checked before the handler
     /// runs, and waits until the rate limits admit the call.
     async fn authorize(&mut self, request: &dyn AnyRequest) -> Result<Principal, Status> {
-        let principal = self.access.let_in(self.credentials, request).await?;
+        let principal = self.access.let_in(self.credentials, request).await;
+        self.changed = asked_by(self.metrics.method(), request).and_then(|asked| {
+            self.access.changed_call(asked, principal.as_ref().unwrap_or(&Principal::NOBODY))
+        });
+        let principal = principal?;
         self.used.labels = self.used.labels.with_user(principal.user());
         if let Some(account) = self.origin.account().filter(|_| !principal.is_nobody()) {
             account.note_user(principal.user());
@@ -372,6 +405,7 @@ impl<'c> UnaryCall<'c> {
         let content = || self.excerpt.content();
         let remote = remote(self.origin.extensions);
         self.access.log_if_denied(&status, self.credentials, method, content, remote);
+        self.access.note_failure(self.changed, method, &status, self.origin.caller());
         if let Some(trace) = self.trace {
             trace.failed(status.message());
         }

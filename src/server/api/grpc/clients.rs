@@ -1,4 +1,5 @@
-//! `quoratepb.Clients`: finds the clients that a rule would apply to, and their leases.
+//! `quoratepb.Clients`: finds the clients that a rule would apply to, and their leases. It also
+//! names the clients that were refused what an older etcd allowed.
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -120,5 +121,16 @@ impl pb::clients_server::Clients for Clients {
             Ok(self.0.member.scheduler().read(Lane::Small, flow, find).await)
         };
         unary(&self.0, Method::ListClients, |_| true, request, run).await
+    }
+
+    async fn list_refusals(
+        &self,
+        request: Request<pb::ListRefusalsRequest>,
+    ) -> Result<Response<pb::ListRefusalsResponse>, Status> {
+        let run = |_, _| async {
+            let header = self.0.member.current_header();
+            Ok(pb::ListRefusalsResponse { header, refusals: self.0.refusals() })
+        };
+        unary(&self.0, Method::ListRefusals, |_| true, request, run).await
     }
 }

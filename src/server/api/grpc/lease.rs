@@ -12,6 +12,7 @@ use quorate_core::admission::top::{Labels, Usage};
 use quorate_core::admission::{Cost, Lane};
 use quorate_core::auth::AuthError;
 use quorate_core::command::Command;
+use quorate_core::etcd_changes::Call;
 use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_telemetry::metrics::{Method, ReceivedCounter};
@@ -31,7 +32,7 @@ use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use super::unary::GrpcBody;
-use crate::access::{self, Access};
+use crate::access::{self, Access, Caller};
 use crate::admission::memory_budget::Account;
 use crate::admission::{labels_of, limited_client};
 use crate::auth::identity::{Credentials, Principal};
@@ -101,6 +102,9 @@ impl Lease {
         let principal = principal.inspect_err(|status| {
             let lease = || format!("id:{id:x}");
             self.0.log_if_denied(status, credentials, Method::LeaseKeepAlive, lease, None);
+            let remote = sender.account.as_ref().and_then(|account| account.remote());
+            let caller = Caller { credentials, remote, agent: None };
+            self.0.note_failure(Some(Call::KeepAlive), Method::LeaseKeepAlive, status, caller);
         })?;
         // As in etcd, the reply has the revision from before the renewal.
         let header = self.0.member.current_header();

@@ -32,7 +32,7 @@ use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::unary::{self, GrpcBody};
 use super::{failover, limited, traced};
-use crate::access::Access;
+use crate::access::{Access, Caller};
 use crate::actors::watch::{Encoded, Outbox, cancel_reason};
 use crate::admission::metered_body::Reserved;
 use crate::admission::{flow_of, flow_of_user, labels_of};
@@ -424,6 +424,8 @@ impl Watch {
                         flow =
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         account.iter().for_each(|account| account.note_user(user));
+                        let caller = Caller { credentials, remote, agent: None };
+                        access.note_watch(create, permission.as_ref().err(), caller);
                         match permission {
                             Ok(user) => watchers.admit(&access, &user, create).map(Some),
                             Err(status) => {

@@ -155,7 +155,7 @@ without_subject! {
     pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
     quoratepb::TopRequest, quoratepb::ListLimitsRequest, quoratepb::TryLimitsRequest,
     quoratepb::MetricsRequest, quoratepb::RevisionTimesRequest, health::HealthCheckRequest,
-    health::HealthListRequest, quoratepb::ListClientsRequest,
+    health::HealthListRequest, quoratepb::ListClientsRequest, quoratepb::ListRefusalsRequest,
 }
 
 fn get(range: &pb::RangeRequest) -> KeyOp {
