@@ -25,6 +25,7 @@
 pub mod accepted;
 pub mod bump;
 pub mod founders;
+pub mod hard_state;
 pub mod history;
 pub mod lineage;
 pub mod mounts;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use engine_shared::replace::{beside, follow_links};
 use quorate_core::repair::lineage::Lineage;
 use quorate_core::repair::progress::Position;
-use quorate_core::repair::{DamageKind, Finding};
+use quorate_core::repair::{DamageKind, Finding, hard_state};
 use quorate_core::snap::SnapName;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_proto::{raftpb, walpb};
@@ -124,8 +124,7 @@ impl DamagedDir {
             node_id: Some(copy.member_id.0),
             cluster_id: Some(copy.cluster_id.0),
         };
-        // The member may have voted in this term. A vote for itself keeps it from voting again.
-        let state = raftpb::HardState { term: copy.term.0, vote: copy.member_id.0, commit: 0 };
+        let state = hard_state::for_new_wal(copy.member_id, copy.term);
         let mut log =
             Wal::create_holding(self.disk.clone(), &self.wal_dir, &metadata, &[], &state, options)?;
         log.replace(record)?;
@@ -168,10 +167,7 @@ impl DamagedDir {
     ) -> Result<(), WalError> {
         let inspected = InspectedWal::read(self.disk.clone(), &self.wal_dir, near, wal::newest)?;
         let (mut log, old) = inspected.open(options)?;
-        let mut state = old.hard_state;
-        if state.term < term.0 {
-            (state.term, state.vote) = (term.0, 0);
-        }
+        let mut state = hard_state::for_intact_wal(old.hard_state, term);
         let is_last =
             |entry: &raftpb::Entry| (entry.index, entry.term) == (record.index(), record.term());
         if old.entries.iter().any(is_last) {
