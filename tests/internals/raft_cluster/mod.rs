@@ -247,6 +247,12 @@ impl Cluster {
         member.alone_at = None;
     }
 
+    /// The member crashes in its first pending write, after the entries and before the hard state.
+    fn tear(&mut self, id: u64) {
+        self.member(id).writes.front_mut().expect("a pending write").hard_state = None;
+        self.crash(id, 1);
+    }
+
     fn member(&mut self, id: u64) -> &mut Member {
         self.members.get_mut(&id).expect("a member")
     }

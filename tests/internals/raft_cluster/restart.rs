@@ -59,3 +59,52 @@ fn commit_and_term_are_raised_to_what_the_disk_shows() {
     let node = Node::new(&config(1, 0), restored).expect("sound");
     assert_eq!((node.term(), node.committed(), node.last_applied()), (Term(1), Index(3), Index(3)));
 }
+
+/// Member 1 is down while two learners are promoted, and then crashes in the append that has both
+/// promotions. With the three voters from before them, it would win with the vote of member 2
+/// alone, and overwrite a write that the other three have acknowledged.
+#[test]
+fn a_torn_append_of_two_conf_changes_elects_nobody_with_the_old_voters() {
+    let mut cluster = Cluster::new(3, 11);
+    cluster.node(3).campaign();
+    cluster.quiet();
+    for learner in [4, 5] {
+        cluster.add(learner, Disk::default());
+        cluster.change(ConfChangeType::AddLearnerNode, learner);
+        cluster.tick(3);
+    }
+    cluster.crash(1, 0);
+    cluster.change(ConfChangeType::AddNode, 4);
+    cluster.change(ConfChangeType::AddNode, 5);
+    cluster.crash(2, 0);
+
+    cluster.start(1);
+    cluster.quiet();
+    while cluster.member(1).writes.iter().all(|write| write.entries.is_empty()) {
+        if cluster.network.is_empty() {
+            cluster.node(3).tick();
+        } else {
+            cluster.deliver(0);
+        }
+        cluster.running().into_iter().for_each(|id| cluster.drain(id));
+    }
+    cluster.tear(1);
+    let disk = &cluster.member(1).disk;
+    assert_eq!(disk.entries.len() as u64, disk.hard_state.commit + 2, "both promotions are kept");
+
+    cluster.put(3, "acknowledged");
+    assert_eq!(cluster.applied_data(), ["acknowledged"]);
+    (3..=5).for_each(|id| cluster.crash(id, 0));
+    (1..=2).for_each(|id| cluster.start(id));
+    cluster.quiet();
+    cluster.node(1).campaign();
+    cluster.quiet();
+    assert_eq!(cluster.leader(), None, "two of five voters have elected a leader");
+
+    (3..=5).for_each(|id| cluster.start(id));
+    let leader = cluster.elect();
+    cluster.put(leader, "later");
+    cluster.tick(3);
+    assert_eq!(cluster.applied_data(), ["acknowledged", "later"]);
+    assert_eq!(cluster.members[&1].applied, cluster.members[&leader].applied);
+}
