@@ -15,7 +15,8 @@ use super::log::size;
 use crate::repair::progress::Position;
 use crate::types::{Index, Term};
 
-pub(super) struct ApplyWindow {
+#[derive(Clone, PartialEq, Eq, Hash, Debug)]
+pub struct ApplyWindow {
     /// No further entry is handed out early once `ahead_bytes` has reached this.
     bytes_max: usize,
     /// The size of the entries after `synced`, up to `handed_out`.
@@ -31,7 +32,7 @@ pub(super) struct ApplyWindow {
 
 impl ApplyWindow {
     /// `start` is the last entry that the state machine holds.
-    pub(super) fn new(start: Position, bytes_max: usize) -> Self {
+    pub fn new(start: Position, bytes_max: usize) -> Self {
         let Index(index) = start.index;
         ApplyWindow {
             bytes_max,
@@ -44,22 +45,22 @@ impl ApplyWindow {
         }
     }
 
-    pub(super) fn synced(&self) -> Position {
+    pub fn synced(&self) -> Position {
         self.synced
     }
 
-    pub(super) fn applied(&self) -> u64 {
+    pub fn applied(&self) -> u64 {
         self.applied
     }
 
     /// The index of the next entry to hand out.
-    pub(super) fn next(&self) -> u64 {
+    pub fn next(&self) -> u64 {
         self.handed_out + 1
     }
 
     /// Takes newly synced entries, and returns the ones that have not already been handed to the
     /// applier.
-    pub(super) fn sync(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
+    pub fn sync(&mut self, mut entries: Vec<Entry>) -> Vec<Entry> {
         let Some(last) = entries.last() else { return entries };
         self.synced = Position { term: Term(last.term), index: Index(last.index) };
         let early = entries.partition_point(|entry| entry.index <= self.handed_out);
@@ -74,13 +75,13 @@ impl ApplyWindow {
     ///
     /// A restart reads the membership from the WAL, so a conf change has to wait for the sync. So
     /// do the entries after a snapshot, which is installed only once the WAL has recorded it.
-    pub(super) fn admits(&self, entry: &Entry, received: u64) -> bool {
+    pub fn admits(&self, entry: &Entry, received: u64) -> bool {
         !self.is_full()
             && entry.get_entry_type() == EntryType::EntryNormal
             && self.synced.index.0 >= received
     }
 
-    pub(super) fn hand_out_early(&mut self, entry: &Entry) {
+    pub fn hand_out_early(&mut self, entry: &Entry) {
         assert_eq!(entry.index, self.next(), "entries are handed out in order");
         self.handed_out = entry.index;
         self.ahead_bytes += size(entry);
@@ -88,18 +89,18 @@ impl ApplyWindow {
 
     /// Records that a leader's snapshot has replaced the raft log, including the entries that were
     /// not synced.
-    pub(super) fn hand_out_snapshot(&mut self, index: u64) {
+    pub fn hand_out_snapshot(&mut self, index: u64) {
         (self.handed_out, self.ahead_bytes) = (index, 0);
     }
 
     /// Records that the WAL has persisted a snapshot.
-    pub(super) fn sync_snapshot(&mut self, snapshot: Position) {
+    pub fn sync_snapshot(&mut self, snapshot: Position) {
         self.synced = self.synced.max(snapshot);
     }
 
     /// # Panics
     /// If `index` was not handed out.
-    pub(super) fn apply(&mut self, index: u64) {
+    pub fn apply(&mut self, index: u64) {
         assert!(index <= self.handed_out, "applied {index}, but handed out {}", self.handed_out);
         if index > self.applied {
             (self.applied, self.stuck_ticks) = (index, 0);
@@ -108,7 +109,7 @@ impl ApplyWindow {
 
     /// The last entry that is both applied and synced. Only entries up to it may be dropped from
     /// memory.
-    pub(super) fn settled(&self) -> u64 {
+    pub fn settled(&self) -> u64 {
         self.applied.min(self.synced.index.0)
     }
 

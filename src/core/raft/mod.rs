@@ -36,6 +36,7 @@ mod validate;
 mod wal_lag;
 
 pub use apply_stall::ApplyStall;
+pub use apply_window::ApplyWindow;
 pub use confchange::ConfChangeError;
 pub use interface::{
     Config, LeaderChange, Output, ProposeError, RaftError, ReadState, RestoredState, Role,
