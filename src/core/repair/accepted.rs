@@ -2,8 +2,8 @@
 //!
 //! A barrier makes up for lost votes and acknowledgements. By naming a copy on a member, the
 //! operator gives up those that the member gave before the acceptance, but no later ones. So a
-//! member skips the barrier only if the operator has named the copy on this very member, and nothing
-//! has ever shown it a later term.
+//! member skips the barrier only if the operator has named the copy on this very member, and
+//! nothing has ever shown it a later term.
 
 use super::lineage::{AcceptedRollback, Claim, Lineage};
 use super::policy::{Need, Obstacle};

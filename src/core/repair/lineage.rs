@@ -76,6 +76,13 @@ impl Lineage {
         self.rollback.is_some_and(|rollback| entry.term < rollback.term)
     }
 
+    /// Whether a WAL whose hard state has `term` is from before the accepted rollback. The last
+    /// entry cannot tell, because a new member gets the earlier entries too. Its term is 0 until it
+    /// hears from the cluster.
+    pub fn is_newer_than_wal(self, term: Term) -> bool {
+        self.rollback.is_some_and(|rollback| (1..rollback.term.0).contains(&term.0))
+    }
+
     /// Returns the highest of `terms` that a cluster has reached, or 0. They come from a member of
     /// this lineage. The term of the acceptance does not count, because the operator may still name
     /// another copy.

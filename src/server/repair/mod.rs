@@ -63,10 +63,10 @@
 //! quorum exists yet, and the operator has given up its earlier votes and acknowledgements.
 //!
 //! The operator has not given up later ones, and the source may not know that there are any: the
-//! others can go on while it is down. So a member needs a barrier again once anything has shown it a
-//! later term: a peer's claim, leader or ledger, or its own WAL or ledger. It stores that term, since
-//! the peer may stop and the member restart. Only a new acceptance, with a higher term, outranks it.
-//! `tests/faults/models/rollback` is a model of these rules.
+//! others can go on while it is down. So a member needs a barrier again once anything has shown it
+//! a later term: a peer's claim, leader or ledger, or its own WAL or ledger. It stores that term,
+//! since the peer may stop and the member restart. Only a new acceptance, with a higher term,
+//! outranks it. `tests/faults/models/rollback` is a model of these rules.
 
 pub mod accept;
 mod cluster;

@@ -19,9 +19,11 @@ fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {
     DamagedDir::new(disk.clone(), &config.member.data_dir, &config.member.wal_dir(), None)
 }
 
-/// Refuses a WAL that ends before the last applied entry in the member's own progress ledger.
+/// Refuses a WAL that ends before the last applied entry in the member's own progress ledger, or
+/// that is older than its lineage.
 pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Result<(), Finding> {
     let files = member_files(config, disk);
+    check_lineage(&files, log_end)?;
     let file = files.ledger_file();
     let Some(own) = file.read().map(|ledger| ledger.own).filter(|own| !log_end.reaches(*own))
     else {
@@ -40,6 +42,20 @@ pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Re
     Err(Finding::rollback(format_args!(
         "{} records that this member applied {own}, but the WAL ends at {log_end}",
         file.path().display()
+    )))
+}
+
+/// Refuses a WAL from before the accepted rollback in the lineage file, as when an old copy was
+/// unpacked over the directory. The peers would take its abandoned entries for their own.
+fn check_lineage(files: &DamagedDir, log_end: Position) -> Result<(), Finding> {
+    let lineage = files.lineage_file().read().unwrap_or_default().lineage;
+    // The first condition spares nearly all starts a second read of the WAL.
+    if !lineage.has_given_up(log_end) || !lineage.is_newer_than_wal(files.survey().vote_term) {
+        return Ok(());
+    }
+    Err(Finding::rollback(format_args!(
+        "the WAL in {} ends at {log_end}, and is older than the accepted rollback in the lineage file",
+        files.wal_dir.display()
     )))
 }
 

@@ -249,6 +249,24 @@ fn an_abandoned_acceptance_does_not_hide_that_its_member_has_gone_on() {
 }
 
 #[test]
+fn an_old_log_does_not_vote_under_a_newer_lineage_file() {
+    operate_three(async |operator: &Operator| {
+        let images = put_back(operator).await;
+        operator.accept(A).await;
+        operator.give_way([C], A).await;
+        // B has taken the accepted copy, and its old files were unpacked over it.
+        operator.put_back(B, &images[B]);
+        let saved = operator.directory(A).lineage_file().read().unwrap();
+        operator.directory(B).lineage_file().write(&saved).unwrap();
+        operator.machine(B).set_standing(Standing::Awaiting);
+        operator.start([A, B]);
+        sleep(A_WHILE).await;
+        assert_eq!(operator.world.leader(), None, "an abandoned log has voted");
+        operator.finish().await;
+    });
+}
+
+#[test]
 fn a_forgotten_copy_is_no_donor_for_the_accepted_one() {
     operate_three(async |operator: &Operator| {
         put_back(operator).await;
