@@ -2,9 +2,11 @@
 
 use std::fmt::Debug;
 use std::hash::Hash;
+use std::sync::atomic::AtomicBool;
+use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use stateright::{Checker, Expectation, HasDiscoveries, Model};
+use stateright::{Checker, Expectation, HasDiscoveries, Model, Property};
 
 /// Visits every state of `model`, and returns their number.
 ///
@@ -45,9 +47,10 @@ where
     M::State: Clone + Hash + Debug + PartialEq + Send + Sync,
     M::Action: Clone + Debug + PartialEq,
 {
+    let first =
+        FirstViolation { property: model.property(property), model, is_found: false.into() };
     // With one thread, the path is the same in each run.
-    let until = HasDiscoveries::AnyOf([property].into());
-    let checker = model.checker().finish_when(until).spawn_bfs().join();
+    let checker = first.checker().spawn_bfs().join();
     let states = checker.unique_state_count();
     let Some(path) = checker.discovery(property) else {
         panic!("{case}: `{property}` holds in all {states} states")
@@ -55,6 +58,41 @@ where
     let steps = path.into_actions();
     println!("{case}: not `{property}`, found among {states} states, after {}", listed(&steps));
     steps
+}
+
+/// `model` with only one property, which only the first state that violates it fails. The checker
+/// works in blocks of states, and would report the last violation of a block.
+struct FirstViolation<M: Model> {
+    model: M,
+    property: Property<M>,
+    is_found: AtomicBool,
+}
+
+impl<M: Model> Model for FirstViolation<M> {
+    type State = M::State;
+    type Action = M::Action;
+
+    fn init_states(&self) -> Vec<M::State> {
+        self.model.init_states()
+    }
+
+    fn actions(&self, state: &M::State, actions: &mut Vec<M::Action>) {
+        self.model.actions(state, actions);
+    }
+
+    fn next_state(&self, state: &M::State, action: M::Action) -> Option<M::State> {
+        self.model.next_state(state, action)
+    }
+
+    fn within_boundary(&self, state: &M::State) -> bool {
+        self.model.within_boundary(state)
+    }
+
+    fn properties(&self) -> Vec<Property<Self>> {
+        vec![Property::always(self.property.name, |first: &Self, state| {
+            (first.property.condition)(&first.model, state) || first.is_found.swap(true, Relaxed)
+        })]
+    }
 }
 
 fn listed(steps: &[impl Debug]) -> String {
