@@ -9,6 +9,7 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, sleep};
 
 use super::cells::{Cell, Knows};
@@ -21,10 +22,12 @@ use super::program::{Api, Program};
 use crate::kit::Process;
 use crate::kit::deck::Deck;
 use crate::kit::login::password;
+use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::net::Node;
 use crate::kit::rig::{TIMEOUT, wait_for};
 use crate::kit::scenario::others;
+use crate::kit::server::get;
 
 pub struct Application {
     pub cell: Cell,
@@ -200,6 +203,25 @@ impl Application {
         // An application that was told of a loss stops its work, whatever the cluster still has.
         verdicts.extend(self.journal.read().lost.into_iter().map(|(what, why)| (what, Err(why))));
         verdicts
+    }
+
+    /// How the program has lost its session, lock or role, if it has by now. This needs no quorum:
+    /// `member` answers from what it has applied.
+    pub async fn lost_lease(&self, member: &Client) -> Option<String> {
+        if let Some(patroni) = self.patroni() {
+            return patroni.demotion();
+        }
+        let Entries { held, lost, .. } = self.journal.read();
+        for (what, key) in held.into_iter().filter(|(_, key)| !key.is_empty()) {
+            if let Some(why) = lost.get(&what) {
+                return Some(format!("it has given up its {what}: {why}"));
+            }
+            let request = pb::RangeRequest { serializable: true, ..get(&key) };
+            if member.range(request).await.expect("the member runs").count == 0 {
+                return Some(format!("the lease of its {what} has ended"));
+            }
+        }
+        None
     }
 
     async fn keeps_watch(&self, markers: &Markers, patience: Duration) -> Result<(), String> {

@@ -4,6 +4,7 @@
 
 mod application;
 mod cells;
+mod delays;
 mod disk;
 mod fault;
 mod journal;
@@ -79,12 +80,11 @@ fn measure(server: &Server, cells: &[Cell]) {
 #[ignore = "the long run of docs/parity.md"]
 fn what_survives_on_etcd_survives_on_quorate() {
     let cells = selected();
-    let names = listed("PARITY_SERVERS").unwrap_or_else(|| vec!["etcd".into(), "Quorate".into()]);
-    let servers: Vec<Server> = names.iter().map(|name| Server::named(name)).collect();
+    let servers = Server::selected();
     for server in &servers {
         measure(server, &cells);
     }
-    let saved = Server::with_results();
+    let saved = Server::with_folders_in("results");
     println!("\n{}", table::markdown(&saved, &cells));
 
     let judged = if servers.is_empty() { &saved } else { &servers };

@@ -293,14 +293,20 @@ impl Patroni {
         assert_eq!(selected(&self.process).as_ref(), Ok(&self.endpoint), "Patroni has moved");
     }
 
+    /// The first line of its log that tells of a demotion.
+    pub fn demotion(&self) -> Option<String> {
+        let log = self.process.log();
+        log.lines().find(|line| line.to_lowercase().contains("demot")).map(str::to_owned)
+    }
+
     /// Waits for the next renewal, and checks that PostgreSQL has been the primary all the time.
     pub async fn keeps_role(&self) -> Result<(), String> {
         let renewals = self.process.log().matches(RENEWED).count();
         let demotion = wait_for("Patroni to renew its lock", || async {
             let log = self.process.log();
-            let demotion = log.lines().find(|line| line.to_lowercase().contains("demot"));
+            let demotion = self.demotion();
             let is_decided = demotion.is_some() || log.matches(RENEWED).count() > renewals;
-            if is_decided { Ok(demotion.map(str::to_owned)) } else { Err(log.clone()) }
+            if is_decided { Ok(demotion) } else { Err(log) }
         })
         .await;
         if let Some(line) = demotion {

@@ -26,9 +26,16 @@ impl Server {
         }
     }
 
-    /// The servers of this run and of earlier runs.
-    pub fn with_results() -> Vec<Server> {
-        let entries = fs::read_dir(super::folder().join("results")).into_iter().flatten().flatten();
+    /// The servers that `PARITY_SERVERS` names.
+    pub fn selected() -> Vec<Server> {
+        let names = super::listed("PARITY_SERVERS");
+        let names = names.unwrap_or_else(|| vec!["etcd".into(), "Quorate".into()]);
+        names.iter().map(|name| Server::named(name)).collect()
+    }
+
+    /// The servers for which this run or an earlier one has saved something in `folder`.
+    pub fn with_folders_in(folder: &str) -> Vec<Server> {
+        let entries = fs::read_dir(super::folder().join(folder)).into_iter().flatten().flatten();
         let mut servers: Vec<Server> =
             entries.map(|entry| Server::named(&entry.file_name().to_string_lossy())).collect();
         servers.sort();

@@ -4,7 +4,8 @@ use super::cells::Cell;
 use super::outcome::Outcome;
 use super::server::Server;
 
-fn line(fields: &[String]) -> String {
+/// A row of a table.
+pub fn line(fields: &[String]) -> String {
     format!("| {} |\n", fields.join(" | "))
 }
 
