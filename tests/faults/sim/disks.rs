@@ -1,4 +1,5 @@
-//! Simulates disks that hang while the member keeps applying entries, and disks that fill up.
+//! Simulates disks that hang while the member keeps applying entries, that fill up, and that tear
+//! an append.
 
 use std::rc::Rc;
 use std::time::Duration;
@@ -6,6 +7,7 @@ use std::time::Duration;
 use quorate_core::disk_space::Space;
 use tokio::time::{Instant, sleep};
 
+use crate::machine::Aim;
 use crate::scenario::crash;
 use crate::world::World;
 
@@ -51,6 +53,9 @@ pub(crate) async fn strike(world: Rc<World>, mut random: fastrand::Rng, end: Ins
             continue;
         } else if random.u32(0..3) == 0 {
             fill(&world, &mut random, at);
+            continue;
+        } else if random.u32(0..3) == 0 {
+            world.machines.borrow()[at].tear.arm(Aim::AnyEntry, random.fork());
             continue;
         }
         world.count("fault: disk hangs");

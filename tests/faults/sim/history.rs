@@ -74,6 +74,10 @@ pub struct History {
     newest: i64,
     applied: u64,
     leases: BTreeMap<i64, Lease>,
+    /// When each lease was first seen to have ended.
+    ended_leases: BTreeMap<i64, Instant>,
+    /// The renewals that were acknowledged after that, each with the end that it has promised.
+    late_renewals: Vec<(i64, Instant)>,
     /// Leases from before the cluster version 3.6. As in etcd, a restart forgets their checkpoints
     /// of that time.
     early_leases: BTreeSet<LeaseId>,
@@ -299,17 +303,21 @@ impl History {
             .collect();
         for id in gone {
             let lease = self.leases.remove(&id).expect("it was found");
-            if !lease.revoked && at < lease.until {
-                let early = lease.until - at;
-                return Err(format!("lease {id:x} has ended {early:?} too early"));
+            self.ended_leases.insert(id, at);
+            if !lease.revoked {
+                check_lease_end(id, at, lease.until)?;
             }
         }
         Ok(())
     }
 
-    /// The lease was granted or renewed by a call that began at `asked`.
+    /// The lease was granted or renewed by a call that was sent at `asked`. It has to last its TTL
+    /// from then, to the letter: all members measure leases by the simulator's clock.
     pub fn lease_renewed(&mut self, id: i64, ttl: i64, asked: Instant) {
         let until = asked + std::time::Duration::from_secs(ttl.max(0) as u64);
+        if self.ended_leases.contains_key(&id) {
+            return self.late_renewals.push((id, until));
+        }
         let lease = self.leases.entry(id).or_insert(Lease { until, revoked: false });
         lease.until = lease.until.max(until);
     }
@@ -376,6 +384,9 @@ impl History {
     /// # Errors
     /// The first contradiction.
     pub fn check(&self) -> Result<(), String> {
+        for (id, until) in &self.late_renewals {
+            check_lease_end(*id, self.ended_leases[id], *until)?;
+        }
         self.check_writes()?;
         self.check_versions()?;
         self.reads.iter().try_for_each(|read| self.check_read(read))?;
@@ -534,6 +545,13 @@ impl History {
             changes.iter().any(|change| within(&change.key, &watched.key, &watched.range_end))
         });
         due.next().map(|(revision, _)| *revision)
+    }
+}
+
+fn check_lease_end(id: i64, ended: Instant, until: Instant) -> Result<(), String> {
+    match ended < until {
+        true => Err(format!("lease {id:x} has ended {:?} too early", until - ended)),
+        false => Ok(()),
     }
 }
 

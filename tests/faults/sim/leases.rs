@@ -1,4 +1,5 @@
-//! Checks lease checkpoints, which the leader writes to the raft log if the feature is enabled.
+//! Checks leases once the faults are over: that they end, and their checkpoints, which the leader
+//! writes to the raft log if the feature is enabled.
 
 use std::time::Duration;
 
@@ -14,6 +15,21 @@ use crate::world::World;
 const TTL: i64 = 40;
 /// The pause before something is asked for again.
 const AGAIN: Duration = Duration::from_millis(100);
+/// A lease that nobody renews ends this long after its time at the latest, while all is well.
+const ENDS_WITHIN: Duration = Duration::from_secs(20);
+
+/// Waits until the leases whose time is up have ended.
+pub async fn await_overdue(world: &World) {
+    let since = tokio::time::Instant::now();
+    let ended = async {
+        while !world.history.borrow().overdue(since).is_empty() {
+            tokio::time::sleep(AGAIN).await;
+        }
+    };
+    if tokio::time::timeout(ENDS_WITHIN, ended).await.is_err() {
+        world.violate("a lease whose time is up does not end");
+    }
+}
 
 /// Waits until every member knows the time that a new lease has left. Then a keep-alive has to give
 /// the lease all of its time back.

@@ -21,6 +21,7 @@ pub mod engine;
 mod failover;
 pub mod history;
 pub mod leases;
+pub mod links;
 pub mod log;
 pub mod machine;
 pub mod members;
@@ -56,6 +57,12 @@ pub enum Kind {
     Locks,
     /// A preferred member that fails again and again
     Priorities,
+    /// Leases that are kept alive behind slow links
+    Leases,
+    /// Members that come and go while another is away, whose catch-up is torn
+    Membership,
+    /// A member that is put back, which only some of its peers can tell
+    Witnesses,
 }
 
 /// What a run is like.
@@ -87,8 +94,14 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         (Some(Kind::Founders), _) => operator::founders::life(seed),
         (Some(Kind::Locks), _) => operator::locks::life(seed),
         (Some(Kind::Priorities), _) => operator::priorities::life(seed),
-        (None, 6) => {
-            let kinds = [Kind::Founders, Kind::Locks, Kind::Priorities];
+        (Some(Kind::Leases), _) => operator::leases::life(seed),
+        (Some(Kind::Membership), _) => operator::membership::life(seed),
+        (Some(Kind::Witnesses), _) => operator::witnesses::life(seed),
+        (None, digit @ (5 | 6)) => {
+            let kinds = match digit {
+                5 => [Kind::Leases, Kind::Membership, Kind::Witnesses],
+                _ => [Kind::Founders, Kind::Locks, Kind::Priorities],
+            };
             run(seed, &Options { kind: Some(kinds[(seed / 10 % 3) as usize]), ..options })
         }
         _ => on_own_thread(seed, move || scenario::run(seed, &options)),

@@ -12,7 +12,7 @@ use quorate_server::api::grpc::cluster::Cluster;
 use tokio::time::Instant;
 
 use crate::damage::limits;
-use crate::machine::Machine;
+use crate::machine::{Aim, Machine};
 use crate::scenario::heal;
 use crate::users::User;
 use crate::world::{Failure, World};
@@ -69,6 +69,11 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
         }
         world.replacing.borrow_mut().insert(at);
         world.replacements.update(|count| count + 1);
+        if random.bool() {
+            world.machines.borrow()[(at + random.usize(1..size)) % size]
+                .tear
+                .arm(Aim::Change, random.fork());
+        }
         let late = if random.bool() { fall_silent(&world, at).await } else { None };
         // Some operators insist, until the cluster is healthy enough.
         let removed = remove(&world, at, &url, (random.u32(0..3) > 0).then_some(end)).await;
@@ -294,7 +299,7 @@ pub(crate) async fn add(world: &World, at: usize, name: &str, is_learner: bool) 
 }
 
 /// Makes a voter of a learner, as soon as it has caught up.
-async fn promote(world: &World, at: usize, name: &str) {
+pub(crate) async fn promote(world: &World, at: usize, name: &str) {
     let url = peer_url_of(name);
     let by_itself = world.machines.borrow()[at].config.auto_promote();
     loop {

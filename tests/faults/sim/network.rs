@@ -35,12 +35,12 @@ use quorate_server::state::shared::Shared;
 use quorate_storage::export::write_snapshot;
 use quorate_storage::install::Installer;
 use quorate_storage::outgoing::Form;
-use tokio::io::DuplexStream;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
 use crate::audit::RaftAudit;
-use crate::pipe::Pipe;
+use crate::links::{ELECTION_TIMEOUT, Lag};
+use crate::pipe::{Inbound, Pipe};
 use crate::report::Counts;
 
 /// How the network treats messages. Shares are of 1000.
@@ -51,18 +51,30 @@ pub struct Weather {
     /// Sent on another way, by which they may overtake or come late.
     pub strayed: u32,
     pub delay: Duration,
+    /// The most that a strayed message takes longer.
+    pub detour: Duration,
 }
 
+/// A detour that outlasts elections, repairs and the timeouts of calls.
+const LONG_DETOUR: Duration = Duration::from_secs(10);
+
 impl Weather {
-    pub const FAIR: Weather =
-        Weather { lost: 0, doubled: 0, strayed: 0, delay: Duration::from_millis(1) };
+    pub const FAIR: Weather = Weather {
+        lost: 0,
+        doubled: 0,
+        strayed: 0,
+        delay: Duration::from_millis(1),
+        detour: Duration::from_millis(20),
+    };
 
     pub fn bad(random: &mut fastrand::Rng) -> Weather {
+        let delay = Duration::from_millis(random.u64(1..80));
         Weather {
             lost: random.u32(0..300),
             doubled: random.u32(0..100),
             strayed: random.u32(0..200),
-            delay: Duration::from_millis(random.u64(1..80)),
+            delay,
+            detour: if random.u32(0..4) == 0 { LONG_DETOUR } else { delay * 20 },
         }
     }
 }
@@ -126,11 +138,16 @@ struct State {
     /// order.
     last: BTreeMap<(u64, u64), Instant>,
     /// Which machine does not reach which, by their places. A wiped member does not know its ID.
-    cut: BTreeSet<(usize, usize)>,
+    /// Each cut has the number of the last flight that still arrives.
+    cut: BTreeMap<(usize, usize), u64>,
+    /// For some machines, those that they are kept apart from. [`Network::heal`] does not end that.
+    apart: BTreeMap<usize, Vec<usize>>,
+    /// The slow links, by the places of their sender and their receiver.
+    lags: BTreeMap<(usize, usize), Lag>,
     /// The place of each member that has ever run.
     places: BTreeMap<u64, usize>,
     /// The place of each host, and where it takes connections.
-    listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<DuplexStream>)>,
+    listeners: BTreeMap<String, (usize, mpsc::UnboundedSender<Inbound>)>,
     /// The machine that gets no appends.
     without_appends: Option<usize>,
     /// What forwarded proposals take longer than other messages.
@@ -147,13 +164,25 @@ struct State {
 }
 
 impl State {
-    /// The port of member `to`, if member `from` reaches it.
-    fn route(&self, from: u64, to: u64) -> Option<&Arc<Port>> {
-        self.ports.get(&to).filter(|port| !self.cut.contains(&(self.places[&from], port.at)))
+    /// Whether the flight with this number gets from one machine to another.
+    fn carries(&self, from: usize, to: usize, number: u64) -> bool {
+        let avoids = |a, b| self.apart.get(&a).is_some_and(|others| others.contains(&b));
+        self.cut.get(&(from, to)).is_none_or(|last| number <= *last)
+            && !avoids(from, to)
+            && !avoids(to, from)
+    }
+
+    /// The port of member `to`, if the flight with this number gets there from member `from`.
+    fn route(&self, from: u64, to: u64, number: u64) -> Option<&Arc<Port>> {
+        self.ports.get(&to).filter(|port| self.carries(self.places[&from], port.at, number))
+    }
+
+    fn lag(&self, from: usize, to: usize) -> Duration {
+        self.lags.get(&(from, to)).map_or(Duration::ZERO, Lag::now)
     }
 
     fn connects(&self, a: usize, b: usize) -> bool {
-        !self.cut.contains(&(a, b)) && !self.cut.contains(&(b, a))
+        self.carries(a, b, self.flown + 1) && self.carries(b, a, self.flown + 1)
     }
 }
 
@@ -171,7 +200,9 @@ impl Network {
             flights: BinaryHeap::new(),
             flown: 0,
             last: BTreeMap::new(),
-            cut: BTreeSet::new(),
+            cut: BTreeMap::new(),
+            apart: BTreeMap::new(),
+            lags: BTreeMap::new(),
             places: BTreeMap::new(),
             listeners: BTreeMap::new(),
             without_appends: None,
@@ -192,8 +223,45 @@ impl Network {
 
     /// `from` does not reach `to` any more.
     pub fn cut(&self, from: usize, to: usize) {
-        self.state.lock().cut.insert((from, to));
+        self.state.lock().cut.insert((from, to), 0);
         self.refresh();
+    }
+
+    /// The same, but the messages that are under way still arrive.
+    pub fn cut_behind(&self, from: usize, to: usize) {
+        let mut state = self.state.lock();
+        let last = state.flown;
+        state.cut.entry((from, to)).or_insert(last);
+        drop(state);
+        self.refresh();
+    }
+
+    /// Cuts a machine off from these others, until [`Network::reunite`].
+    pub fn keep_apart(&self, at: usize, others: Vec<usize>) {
+        self.state.lock().apart.insert(at, others);
+        self.refresh();
+    }
+
+    pub fn reunite(&self, at: usize) {
+        let was_apart = self.state.lock().apart.remove(&at).is_some();
+        if was_apart {
+            self.refresh();
+        }
+    }
+
+    /// All that `from` sends to `to` from now on takes longer, and keeps its order.
+    pub fn slow_down(&self, from: usize, to: usize, lag: Lag) {
+        self.state.lock().lags.insert((from, to), lag);
+    }
+
+    /// No link is slow any more. What is under way takes its time.
+    pub fn speed_up(&self) {
+        self.state.lock().lags.clear();
+    }
+
+    /// By how much a link is slow at present.
+    pub(crate) fn lag(&self, from: usize, to: usize) -> Duration {
+        self.state.lock().lag(from, to)
     }
 
     /// Whether two machines reach each other.
@@ -291,12 +359,10 @@ impl Network {
         self.state.lock().held.entry(from.0).or_default();
     }
 
-    /// What `from` has sent since [`Network::hold`] arrives now. Only its proposals are lost: their
-    /// clients have gone on, and may have written the same keys again.
+    /// What `from` has sent since [`Network::hold`] arrives now.
     pub fn release(&self, from: MemberId) {
         let mut state = self.state.lock();
-        let mut held = state.held.remove(&from.0).unwrap_or_default();
-        held.retain(|flight| flight.message.r#type != MSG_PROP);
+        let held = state.held.remove(&from.0).unwrap_or_default();
         state.counts.add("message held back", held.len() as u64);
         let at = Instant::now();
         state.flights.extend(held.into_iter().map(|flight| Reverse(Flight { at, ..flight })));
@@ -403,7 +469,7 @@ impl Network {
         let way = (sender.0, message.to);
         let is_lost =
             |port: &Arc<Port>| message.r#type == MSG_APP && state.without_appends == Some(port.at);
-        if state.route(sender.0, message.to).is_none_or(is_lost) {
+        if state.route(sender.0, message.to, state.flown + 1).is_none_or(is_lost) {
             state.counts.add("message to nobody", 1);
             return false;
         }
@@ -418,13 +484,16 @@ impl Network {
         let doubled = if message.r#type == MSG_PROP { 0 } else { state.weather.doubled };
         let copies = 1 + u32::from(roll(&mut state.random, doubled));
         state.counts.add("message doubled", u64::from(copies - 1));
+        let lag = state.lag(state.places[&sender.0], state.places[&message.to]);
+        state.counts.add("message slower than an election", u64::from(lag > ELECTION_TIMEOUT));
         for _ in 0..copies {
             let delay = state.weather.delay.as_micros() as u64;
-            let mut at = Instant::now() + Duration::from_micros(state.random.u64(0..=delay));
+            let mut at = Instant::now() + lag + Duration::from_micros(state.random.u64(0..=delay));
             let strayed = roll(&mut state.random, state.weather.strayed);
             if strayed {
                 state.counts.add("message strayed", 1);
-                at += Duration::from_micros(state.random.u64(0..=delay * 20));
+                let detour = state.weather.detour.as_micros() as u64;
+                at += Duration::from_micros(state.random.u64(0..=detour));
             } else {
                 let last = state.last.entry(way).or_insert(at);
                 at = at.max(*last);
@@ -461,7 +530,10 @@ impl Network {
                 match state.flights.peek() {
                     Some(Reverse(next)) if next.at <= Instant::now() => {
                         let Reverse(flight) = state.flights.pop().expect("it was seen");
-                        let to = state.route(flight.sender, flight.message.to).cloned();
+                        let route = |number| state.route(flight.sender, flight.message.to, number);
+                        let to = route(flight.number).cloned();
+                        let is_cut = to.is_some() && route(state.flown + 1).is_none();
+                        state.counts.add("message arrived after a cut", u64::from(is_cut));
                         let is_late = is_stamped_proposal(&flight.message)
                             && to
                                 .as_ref()
@@ -508,9 +580,10 @@ impl Network {
                 let found = network.state.lock().listeners.get(&host).cloned();
                 let found = found.filter(|(to, _)| network.connects(from, *to));
                 let (to, listener) = found.ok_or(io::ErrorKind::ConnectionRefused)?;
-                let (stream, there) = tokio::io::duplex(64 << 10);
+                let (here, there) = tokio::io::duplex(64 << 10);
+                let there = Inbound::new(there, network.clone(), from, to);
                 listener.send(there).map_err(|_| io::ErrorKind::ConnectionRefused)?;
-                Ok(Box::new(Pipe { stream, network, from, to }) as Box<dyn Connection>)
+                Ok(Box::new(Pipe(Inbound::new(here, network, to, from))) as Box<dyn Connection>)
             })
         })
     }

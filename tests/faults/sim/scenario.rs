@@ -13,7 +13,7 @@ use quorate_server::actors::raft::TransferLeader;
 use quorate_server::api::grpc::maintenance::Maintenance;
 use quorate_server::state::shared::PublishedState;
 use quorate_storage::disk::Fault;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 use crate::client::{Client, RANGES, SUPERVISOR, crowd, watch};
 use crate::machine::Machine;
@@ -21,14 +21,12 @@ use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::users::{self, User};
 use crate::world::World;
-use crate::{Options, backup, damage, disks, failover, leases, members, panics, v2};
+use crate::{Options, backup, damage, disks, failover, leases, links, members, panics, v2};
 
 /// Within this a cluster without faults has to serve everybody again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 /// However many things have to recover, a run is over this long after its faults.
 const ENDS_WITHIN: Duration = Duration::from_secs(600);
-/// A lease that nobody renews ends this long after its time at the latest, while all is well.
-const LEASE_ENDS_WITHIN: Duration = Duration::from_secs(20);
 /// By when every engine holds the last write for good, though nothing follows it.
 const DURABLE_WITHIN: Duration = Duration::from_secs(11);
 
@@ -199,6 +197,9 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     if has_disk_faults {
         tokio::task::spawn_local(disks::strike(world.clone(), world.fork(), end));
     }
+    if size > 1 && !peace && world.fork().u32(0..3) == 0 {
+        tokio::task::spawn_local(timeout_at(end, links::strike(world.clone(), world.fork())));
+    }
     let changes = (size > 1 && !peace && !is_unlimited && random.u32(0..3) == 0)
         .then(|| tokio::task::spawn_local(members::replace(world.clone(), random.fork(), end)));
     let clients: Vec<_> = (0..random.usize(2..6))
@@ -255,15 +256,7 @@ async fn life(world: Rc<World>, mut random: fastrand::Rng, options: Options) -> 
     for watcher in watchers {
         within(&world, "a watcher is told of everything", watcher).await;
     }
-    let leases = async {
-        let since = Instant::now();
-        while !world.history.borrow().overdue(since).is_empty() {
-            tokio::time::sleep(Duration::from_millis(100)).await;
-        }
-    };
-    if tokio::time::timeout(LEASE_ENDS_WITHIN, leases).await.is_err() {
-        world.violate("a lease whose time is up does not end");
-    }
+    leases::await_overdue(&world).await;
     // A long silence in each life would take long to simulate.
     if random.u32(0..8) == 0 {
         let durable = async {
@@ -342,9 +335,11 @@ async fn states(world: &World) -> String {
 pub fn heal(world: &World) {
     world.network.set_weather(Weather::FAIR);
     world.network.heal();
+    world.network.speed_up();
     let size = world.machines.borrow().len();
     for at in 0..size {
         world.machines.borrow()[at].disk.heal();
+        world.machines.borrow()[at].tear.take();
         world.machines.borrow()[at].load(0);
         disks::set_free(world, at, disks::ROOMY);
         world.machines.borrow()[at].damage.power_lost_at.set(None);

@@ -17,7 +17,7 @@ use tokio::task::LocalSet;
 use tokio::time::Instant;
 use tonic::Status;
 
-use crate::damage::judge;
+use crate::damage::{judge, limits};
 use crate::engine::without_faults;
 use crate::history::History;
 use crate::machine::{Event, Machine, Process, Standing, StartError};
@@ -319,6 +319,8 @@ impl World {
                 self.machines.borrow_mut()[at].removed = true;
             }
             Event::Ended(_) if disk_has_failed => {
+                let torn = self.machines.borrow()[at].tear.take();
+                torn.into_iter().for_each(|what| self.count(what));
                 self.count(match &self.machines.borrow()[at] {
                     Machine { id: None, .. } => "fault: power lost at the first start",
                     Machine { process: None, .. } => "fault: power lost in a repair",
@@ -379,6 +381,7 @@ impl World {
             if let Err(what) = self.compare(at).and_then(take) {
                 self.violate(format!("machine {at}: {what}"));
             }
+            limits::follow_loss(self, at);
         }
         if let Some(what) = self.network.violation() {
             self.violate(what);

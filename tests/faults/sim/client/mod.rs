@@ -1,6 +1,7 @@
 //! The simulated clients. Each sends requests one at a time, or watches, and records the responses.
 
 pub mod crowd;
+mod leases;
 mod ranges;
 
 use std::rc::Rc;
@@ -8,15 +9,12 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use futures_util::{StreamExt, stream};
-use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
-use quorate_proto::etcdserverpb::lease_server::Lease as _;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;
 use quorate_server::api::grpc::kv::Kv;
-use quorate_server::api::grpc::lease::Lease;
 use quorate_server::api::grpc::watch::Watch;
 use tokio::time::Instant;
 
@@ -353,57 +351,6 @@ impl Client {
         match compact {
             Ok(_) => self.world.count("compaction"),
             Err(failure) => self.failed("compaction failed", &failure, &[]),
-        }
-    }
-
-    async fn grant(&mut self) {
-        let (at, asked) = (self.machine(), Instant::now());
-        let request = pb::LeaseGrantRequest { ttl: self.random.i64(2..8), id: 0 };
-        let user = self.user;
-        let grant = self.world.call(at, |access| async move {
-            Lease(access).lease_grant(user.asks(request)).await.map(tonic::Response::into_inner)
-        });
-        match grant.await {
-            Ok(response) => {
-                self.world.count("lease granted");
-                self.world.history.borrow_mut().lease_renewed(response.id, response.ttl, asked);
-                self.leases.push((response.id, response.ttl));
-            }
-            Err(failure) => self.failed("grant failed", &failure, &[]),
-        }
-    }
-
-    async fn keep_alive(&mut self) {
-        let Some((id, _)) = self.random.choice(self.leases.iter()).copied() else { return };
-        let (at, asked) = (self.machine(), Instant::now());
-        let renewed = self
-            .world
-            .call(at, |access| async move { access.member.keep_alive(LeaseId(id)).await });
-        match renewed.await {
-            Ok(ttl) if ttl > 0 => {
-                self.world.count("lease renewed");
-                self.world.history.borrow_mut().lease_renewed(id, ttl, asked);
-            }
-            Ok(_) => {
-                self.world.count("lease found ended");
-                self.leases.retain(|(known, _)| *known != id);
-            }
-            Err(failure) => self.failed("keep-alive failed", &failure, &[]),
-        }
-    }
-
-    async fn revoke(&mut self) {
-        let Some((id, _)) = self.leases.pop() else { return };
-        let at = self.machine();
-        self.world.history.borrow_mut().lease_revoked(id);
-        let request = pb::LeaseRevokeRequest { id };
-        let user = self.user;
-        let revoke = self.world.call(at, |access| async move {
-            Lease(access).lease_revoke(user.asks(request)).await.map(tonic::Response::into_inner)
-        });
-        match revoke.await {
-            Ok(_) => self.world.count("lease revoked"),
-            Err(failure) => self.failed("revoke failed", &failure, &[]),
         }
     }
 }

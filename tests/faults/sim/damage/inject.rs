@@ -8,7 +8,7 @@ use engine_api::Table;
 use fastrand::Rng;
 use quorate_core::repair::DamageKind;
 use quorate_core::repair::progress::Position;
-use quorate_core::types::{Index, Term};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_core::wal::SegmentName;
 use quorate_storage::disk::{Disk, MemDisk, read_file};
 use quorate_storage::wal;
@@ -175,8 +175,8 @@ impl FileFault {
 pub struct Backup {
     volume: Volume,
     pub(super) log_end: Position,
-    /// [`World::replacements`] at its time.
-    pub(super) replacements: usize,
+    /// The members of its time.
+    pub(super) members: Vec<MemberId>,
 }
 
 impl Backup {
@@ -189,7 +189,8 @@ impl Backup {
         let log = wal::read(&volume.disk, Path::new(WAL_DIR), wal::newest).ok()?;
         let term = log.entries.last().map_or(log.start.term(), |entry| entry.term);
         let log_end = Position { term: Term(term), index: Index(log.last_index) };
-        Some(Backup { volume, log_end, replacements: world.replacements.get() })
+        let members = world.machines.borrow().iter().filter_map(|machine| machine.id).collect();
+        Some(Backup { volume, log_end, members })
     }
 }
 
@@ -207,11 +208,12 @@ pub fn roll_back(world: &World, at: usize, backup: Backup) {
     note(world, at, DamageKind::Wal, "fault: directory rolled back", backup.log_end);
 }
 
-fn lose(world: &World, at: usize, loss: Loss) {
+pub(crate) fn lose(world: &World, at: usize, loss: Loss) {
     world.crash(at, false);
     // These messages carry older reports than new connections would.
     world.network.reset(at);
-    world.machines.borrow_mut()[at].damage.loss = Some(loss);
+    let record = &mut world.machines.borrow_mut()[at].damage;
+    (record.loss, record.knows_of_loss) = (Some(loss), false);
 }
 
 /// The present disk of a machine. Each crash makes another.

@@ -4,11 +4,13 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use quorate_core::repair::DamageKind;
 use quorate_core::repair::progress::Position;
 use quorate_core::wal::SyncMark;
-use quorate_storage::disk::{MemDisk, read_file};
+use quorate_storage::disk::{Disk as _, MemDisk, read_file};
 use quorate_storage::initial_log::FOUNDING_TERM;
 use quorate_storage::ledger_file::LedgerFile;
+use quorate_storage::repair::Marks;
 use quorate_storage::wal::SYNC_MARK;
 
 use super::inject::Backup;
@@ -48,19 +50,41 @@ pub fn may_wipe(world: &World, at: usize) -> bool {
     let is_named = |peer: &Machine| own.config.cluster.initial.contains_key(&peer.name);
     wiped * 2 < machines.len()
         && (wiped == 1 || world.replacements.get() == 0)
-        && peers().all(|peer| peer.damage.loss != Some(Loss::RolledBack))
+        && !peers().any(|it| it.damage.loss == Some(Loss::RolledBack) && it.damage.is_unaware())
         && peers().any(is_named)
         && is_in_ledgers(world, at, Position::default())
 }
 
-/// A member that has lost its directory has no progress ledger. A backup from before a change of
-/// the members may not know any peer that has one.
-pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> bool {
+/// Returns the peers that the member must not reach before it has learned of a rollback to
+/// `backup`, because it might vote for them. `None` if no peer can tell it, or if another member
+/// has yet to learn of its own loss, which this one's ledger may be needed for.
+///
+/// A member believes only the peers that it lists.
+pub fn may_roll_back(world: &World, at: usize, backup: &Backup) -> Option<Vec<usize>> {
     let machines = world.machines.borrow();
-    machines.len() > 1
-        && machines.iter().all(|machine| machine.damage.loss.is_none())
-        && backup.replacements == world.replacements.get()
-        && is_in_ledgers(world, at, backup.log_end)
+    let is_listed = |at: usize| machines[at].id.is_some_and(|id| backup.members.contains(&id));
+    if !is_listed(at)
+        || !world.replacing.borrow().is_empty()
+        || machines.iter().any(|machine| machine.damage.is_unaware())
+    {
+        return None;
+    }
+    let (witnesses, others): (Vec<_>, Vec<_>) = (0..machines.len())
+        .filter(|peer| *peer != at)
+        .partition(|peer| is_listed(*peer) && is_witness(world, *peer, at, backup.log_end));
+    (!witnesses.is_empty()).then_some(others)
+}
+
+/// Lets a member reach all peers again, once it has marked or repaired the loss of its directory.
+pub(crate) fn follow_loss(world: &World, at: usize) {
+    let Machine { disk, damage, .. } = &mut world.machines.borrow_mut()[at];
+    if damage.is_unaware() && !disk.has_failed() {
+        let mark = Marks::new(shared(disk), Path::new(DATA_DIR)).path(DamageKind::Wal);
+        damage.knows_of_loss = disk.exists(&mark).expect("memory does not fail");
+    }
+    if !damage.is_unaware() {
+        world.network.reunite(at);
+    }
 }
 
 /// A new member's ledger is empty, so none comes while a rollback is unrepaired. A wiped
@@ -73,21 +97,25 @@ pub fn may_replace(world: &World, at: usize) -> bool {
     can_spare(world, at) && world.machines.borrow().iter().all(allows)
 }
 
-/// Whether each peer knows for good that the member's log went beyond `log_end`. A single peer is
-/// not enough: before it hears from that peer, the member might vote for one that does not know.
+/// Whether each peer that has its directory knows that the member's log went beyond `log_end`.
 pub(crate) fn is_in_ledgers(world: &World, at: usize, log_end: Position) -> bool {
     let machines = world.machines.borrow();
-    let Some(id) = machines[at].id else { return false };
-    let knows = |peer: &Machine| {
-        peer.disk.write_back(&Path::new(DATA_DIR).join("member/witnessed"));
-        let ledger = LedgerFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
-        // A founder that has synced nothing beyond the initial log restarts as an empty one, and
-        // sets its ledger aside.
-        let ledger = ledger.filter(|ledger| ledger.own.term.0 > FOUNDING_TERM);
-        let report = ledger.and_then(|ledger| ledger.reports.get(&id).copied());
-        report.is_some_and(|report| !log_end.reaches(report.applied))
-    };
     let mut peers =
-        machines.iter().filter(|peer| peer.id != Some(id) && peer.damage.loss.is_none());
-    world.replacing.borrow().is_empty() && peers.all(knows)
+        (0..machines.len()).filter(|peer| *peer != at && machines[*peer].damage.loss.is_none());
+    machines[at].id.is_some()
+        && world.replacing.borrow().is_empty()
+        && peers.all(|peer| is_witness(world, peer, at, log_end))
+}
+
+/// Whether `peer` knows for good that the log of the member on `at` went beyond `log_end`.
+pub(crate) fn is_witness(world: &World, peer: usize, at: usize, log_end: Position) -> bool {
+    let machines = world.machines.borrow();
+    let (peer, id) = (&machines[peer], machines[at].id);
+    peer.disk.write_back(&Path::new(DATA_DIR).join("member/witnessed"));
+    let ledger = LedgerFile::new(shared(&peer.disk.crash(0)), Path::new(DATA_DIR)).read();
+    // A founder that has synced nothing beyond the initial log restarts as an empty one, and sets
+    // its ledger aside.
+    let ledger = ledger.filter(|ledger| ledger.own.term.0 > FOUNDING_TERM);
+    let report = ledger.and_then(|ledger| ledger.reports.get(&id?).copied());
+    peer.damage.loss.is_none() && report.is_some_and(|report| !log_end.reaches(report.applied))
 }

@@ -75,10 +75,13 @@ fn damage(world: &World, random: &mut Rng, at: usize, backup: &mut Option<Backup
     if random.u32(0..3) == 0 {
         world.machines.borrow()[at].damage.power_lost_at.set(Some(random.u64(0..REPAIR_CHANGES)));
     }
-    let may_roll_back =
-        |backup: &mut Backup| random.bool() && limits::may_roll_back(world, at, backup);
-    if let Some(backup) = backup.take_if(may_roll_back) {
-        inject::roll_back(world, at, backup);
+    let chosen = backup.as_ref().filter(|_| random.bool());
+    if let Some(ignorant) = chosen.and_then(|backup| limits::may_roll_back(world, at, backup)) {
+        inject::roll_back(world, at, backup.take().expect("it was chosen"));
+        if !ignorant.is_empty() {
+            world.count("fault: rollback that a peer does not know of");
+        }
+        world.network.keep_apart(at, ignorant);
     } else {
         match random.u32(0..20) {
             0..3 if limits::may_wipe(world, at) => inject::wipe(world, at),

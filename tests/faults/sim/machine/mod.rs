@@ -5,6 +5,7 @@ mod launch;
 mod mounts;
 mod record;
 mod start;
+mod tear;
 mod threads;
 
 use std::cell::{Cell, RefCell};
@@ -35,6 +36,7 @@ pub use self::mounts::Mounts;
 pub use self::record::{Loss, Record, Standing};
 use self::start::Start;
 pub use self::start::{Event, StartError};
+pub use self::tear::{Aim, Tear};
 pub use self::threads::Loop;
 use crate::engine::{Rows, Shelf, checked, shared};
 use crate::history::Seen;
@@ -140,6 +142,7 @@ pub struct Machine {
     /// The newest entry that its member has ever shown to be both applied and in its WAL.
     pub settled: Position,
     pub damage: Record,
+    pub tear: Tear,
     pub standing: Standing,
     pub mounts: Mounts,
     /// Whether its member names its restore and heeds it. etcd and earlier releases do not.
@@ -206,6 +209,7 @@ impl Machine {
             newest: None,
             settled: Position::default(),
             damage: Record::default(),
+            tear: Tear::default(),
             standing: Standing::Current,
             mounts: Mounts::default(),
             has_lineage: true,
@@ -236,6 +240,15 @@ impl Machine {
         for gate in Gate::ALL {
             self.config.gates.set(*gate, on);
         }
+    }
+
+    /// Switches off the scrub and the comparisons, whose rounds would be most of the work of a long
+    /// life.
+    pub fn skip_checks(&mut self) {
+        self.config.extra_mut().scrub_interval = Duration::ZERO;
+        self.config.extra_mut().compare_interval = Duration::ZERO;
+        self.config.checks.corrupt_check_time = Duration::ZERO;
+        self.config.checks.compact_hash_check_time = Duration::ZERO;
     }
 
     /// Whether the raft log gets checkpoints of leases.

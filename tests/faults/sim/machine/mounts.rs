@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 use quorate_core::disk_space::Space;
 use quorate_storage::disk::{Disk, DiskFile, Location, MemDisk, OpenMode, SharedDisk};
 
-use super::{DATA_DIR, Machine, Volume};
+use super::{DATA_DIR, Machine, Tear, Volume, WAL_DIR};
 
 #[derive(Default)]
 pub struct Mounts {
@@ -39,24 +39,27 @@ impl Machine {
         std::mem::swap(&mut self.disk, &mut mounts.hidden.disk);
         std::mem::swap(&mut self.engines, &mut mounts.hidden.engines);
         mounts.is_bare = !mounts.is_bare;
-        *mounts.paths.0.lock() = (self.disk.clone(), mounts.location());
+        *mounts.paths.mounted.lock() = (self.disk.clone(), mounts.location());
     }
 
     /// The file system of a new process.
     pub(super) fn new_paths(&mut self) -> SharedDisk {
-        self.mounts.paths =
-            Arc::new(Paths(Mutex::new((self.disk.clone(), self.mounts.location()))));
+        let mounted = Mutex::new((self.disk.clone(), self.mounts.location()));
+        self.mounts.paths = Arc::new(Paths { mounted, tear: self.tear.clone() });
         self.mounts.paths.clone()
     }
 }
 
 /// Resolves each path on the disk that is mounted at that moment.
 #[derive(Default, Debug)]
-struct Paths(Mutex<(MemDisk, Location)>);
+struct Paths {
+    mounted: Mutex<(MemDisk, Location)>,
+    tear: Tear,
+}
 
 impl Paths {
     fn disk(&self) -> MemDisk {
-        self.0.lock().0.clone()
+        self.mounted.lock().0.clone()
     }
 }
 
@@ -70,11 +73,12 @@ impl Disk for Paths {
             return Ok(Some(Location::default()));
         }
         let exists = path == Path::new(DATA_DIR) || self.exists(path)?;
-        Ok(exists.then(|| self.0.lock().1))
+        Ok(exists.then(|| self.mounted.lock().1))
     }
 
     fn open(&self, path: &Path, how: OpenMode) -> io::Result<Box<dyn DiskFile>> {
-        self.disk().open(path, how)
+        let file = self.disk().open(path, how)?;
+        Ok(if path.starts_with(WAL_DIR) { self.tear.watch(self.disk(), file) } else { file })
     }
 
     fn create_dir_all(&self, path: &Path) -> io::Result<()> {

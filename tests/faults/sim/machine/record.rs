@@ -13,6 +13,8 @@ pub struct Record {
     /// Its directory was replaced, which only its peers can tell. `None` again once it has a new
     /// WAL.
     pub loss: Option<Loss>,
+    /// Whether its directory has had a damage mark since that loss.
+    pub knows_of_loss: bool,
     /// The last finding, until a repair.
     pub finding: Option<String>,
     /// All faults so far, and the number of repairs.
@@ -28,6 +30,13 @@ pub struct Record {
     pub last_error: Option<String>,
     /// Its next repair loses power at this change of the disk.
     pub power_lost_at: Rc<Cell<Option<u64>>>,
+}
+
+impl Record {
+    /// Whether its directory was replaced, and it may still take part in raft.
+    pub fn is_unaware(&self) -> bool {
+        self.loss.is_some() && !self.knows_of_loss
+    }
 }
 
 /// How a machine's directory relates to the history that is checked.

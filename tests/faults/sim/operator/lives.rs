@@ -12,13 +12,14 @@ use tokio::time::{sleep, timeout};
 
 use super::{Image, Layout, Operator, Snapshot};
 use crate::damage::{REPAIR_CHANGES, inject};
+use crate::links;
 use crate::machine::{Machine, Standing};
 use crate::network::Weather;
 use crate::report::{Report, Violation};
 use crate::scenario::{crash, partition};
 use crate::world::World;
 
-fn founded(random: &mut Rng) -> Layout {
+pub(super) fn founded(random: &mut Rng) -> Layout {
     Layout::Founded(if random.u32(0..4) == 0 { 5 } else { 3 })
 }
 
@@ -34,15 +35,20 @@ pub(super) fn shuffled(places: impl IntoIterator<Item = usize>, random: &mut Rng
 
 /// Runs `steps` while a client calls and a few faults strike.
 async fn disturbed<T>(operator: &Operator, steps: impl Future<Output = T>) -> T {
-    let noise = join(load(operator), faults(&operator.world));
-    let Either::Left((result, _)) = select(Box::pin(steps), Box::pin(noise)).await else {
-        unreachable!("the load never ends")
-    };
+    let result = beside(join(load(operator), faults(&operator.world)), steps).await;
     mend(&operator.world);
     result
 }
 
-async fn load(operator: &Operator) {
+/// Runs `steps` beside a `load` that never ends.
+pub(super) async fn beside<T>(load: impl Future, steps: impl Future<Output = T>) -> T {
+    let Either::Left((result, _)) = select(Box::pin(steps), Box::pin(load)).await else {
+        unreachable!("the load never ends")
+    };
+    result
+}
+
+pub(super) async fn load(operator: &Operator) {
     let (mut client, mut random) = (operator.client(), operator.world.fork());
     loop {
         let all = pb::RangeRequest { key: "k".into(), range_end: "l".into(), ..Default::default() };
@@ -61,10 +67,13 @@ async fn faults(world: &Rc<World>) {
     for _ in 0..random.u32(0..5) {
         pause(&mut random, 1000).await;
         let at = random.usize(0..size);
-        match random.u32(0..8) {
+        match random.u32(0..9) {
             kind @ 0..3 => crash(world, &mut random, at, kind > 0),
             3 => (0..size).for_each(|at| world.crash(at, true)),
             4 => world.network.set_weather(Weather::bad(&mut random)),
+            5 => {
+                links::slow_down(world, &mut random, at);
+            }
             _ => partition(world, &mut random),
         }
         pause(&mut random, 2000).await;
@@ -74,6 +83,7 @@ async fn faults(world: &Rc<World>) {
 
 pub(super) fn mend(world: &World) {
     world.network.heal();
+    world.network.speed_up();
     world.network.set_weather(Weather::FAIR);
 }
 

@@ -5,12 +5,15 @@
 //! [`Standing::Former`], and all others must pass the usual checks.
 
 pub mod founders;
+pub mod leases;
 pub mod lives;
 pub mod locks;
+pub mod membership;
 pub mod priorities;
 mod restore;
 mod rollback;
 mod volumes;
+pub mod witnesses;
 
 use std::cell::{Cell, RefMut};
 use std::rc::Rc;

@@ -37,11 +37,7 @@ impl Failure {
 pub fn prepare(machine: &mut Machine, places: [usize; 3]) {
     let rank = places.iter().position(|at| machine.name == format!("m{at}"));
     machine.config.extra_mut().leader_priority = 1 - rank.expect("it is one of three") as i64;
-    // Their rounds would be most of the work of these long lives.
-    machine.config.extra_mut().scrub_interval = Duration::ZERO;
-    machine.config.extra_mut().compare_interval = Duration::ZERO;
-    machine.config.checks.corrupt_check_time = Duration::ZERO;
-    machine.config.checks.compact_hash_check_time = Duration::ZERO;
+    machine.skip_checks();
 }
 
 impl Operator {

@@ -64,10 +64,13 @@ const EXPECTED: &[&str] = &[
     "fault: all disks fill",
     "fault: all links to the leader down",
     "fault: all members lose power",
+    "fault: append torn behind one change",
+    "fault: append torn between records",
     "fault: bad weather",
     "fault: clock jumps",
     "fault: clocks begin anew",
     "fault: clocks drift",
+    "fault: cut behind the messages under way",
     "fault: directory rolled back",
     "fault: directory wiped",
     "fault: disk fails",
@@ -76,6 +79,8 @@ const EXPECTED: &[&str] = &[
     "fault: disk slow",
     "fault: engine lost",
     "fault: links falsely reported down",
+    "fault: links slow both ways",
+    "fault: links slow one way",
     "fault: one disk fills",
     "fault: one link to the leader down",
     "fault: one-way partition",
@@ -91,6 +96,7 @@ const EXPECTED: &[&str] = &[
     "fault: proposals delayed",
     "fault: quota exceeded",
     "fault: repair disturbed",
+    "fault: rollback that a peer does not know of",
     "fault: row key flipped",
     "fault: row missing",
     "fault: row stale",
@@ -123,8 +129,10 @@ const EXPECTED: &[&str] = &[
     "member replaced",
     "member sound again",
     "member that announces nothing",
+    "message arrived after a cut",
     "message doubled",
     "message lost",
+    "message slower than an election",
     "message strayed",
     "permission denied",
     "progress told",
@@ -245,29 +253,48 @@ fn simulated_clusters_keep_their_promises() {
     }
 }
 
-const PROCEDURES: [Kind; 6] =
-    [Kind::Mounts, Kind::Restores, Kind::Rollbacks, Kind::Founders, Kind::Locks, Kind::Priorities];
+const PROCEDURES: [Kind; 9] = [
+    Kind::Mounts,
+    Kind::Restores,
+    Kind::Rollbacks,
+    Kind::Founders,
+    Kind::Locks,
+    Kind::Priorities,
+    Kind::Leases,
+    Kind::Membership,
+    Kind::Witnesses,
+];
 
 /// The seeds of each procedure. `SIM_PROCEDURES` overrides it.
 const PROCEDURE_SEEDS: u64 = 16;
 
 const EXPECTED_OF_PROCEDURES: &[&str] = &[
+    "fault: append torn behind several changes",
     "fault: cluster put back",
     "fault: copies boot before the command",
     "fault: copy forgotten",
+    "fault: cut behind the messages under way",
     "fault: former member returns",
     "fault: hidden directory returns",
     "fault: power lost in accept-rollback",
+    "fault: put back behind a witness",
+    "fault: put back to awaiting the accepted copy",
+    "fault: put back to before an accepted rollback",
     "fault: volume not mounted",
     "former member repaired",
     "founder contested",
     "founder repaired",
+    "grown by two without a member",
+    "lease renewed",
     "lock call abandoned",
     "lock held",
     "member ended by a mount",
     "member restored",
+    "message arrived after a cut",
+    "message slower than an election",
     "preferred member leads again",
     "rollback accepted",
+    "shrunk by two without a member",
     "volume mounted late",
 ];
 
