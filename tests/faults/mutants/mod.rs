@@ -2,7 +2,8 @@
 //! it. Numbers up to 17 are bugs that etcd releases have had, according to its robustness tests and
 //! issues. The others are easy mistakes in Quorate's correctness-critical code. From 50 on, each
 //! removes a safety rule of the repair, and from 80 on, a safety rule of the continuous backup, of
-//! failover, of locks or of single-member bootstrap.
+//! failover, of locks or of single-member bootstrap. From 133 on, each brings back a fault that
+//! Quorate had up to 0.6.0.
 //!
 //! `scripts/mutate` applies each patch to a copy of the code and runs its test. This module only
 //! checks that each patch still applies in exactly one place, and that its test exists.

@@ -22,6 +22,11 @@ pub struct Lag {
 }
 
 impl Lag {
+    /// Returns a delay that grows from nothing to `full`, beginning now.
+    pub fn growing(full: Duration, grows_for: Duration) -> Lag {
+        Lag { since: Instant::now(), grows_for, full }
+    }
+
     pub fn now(&self) -> Duration {
         match self.since.elapsed() {
             age if age < self.grows_for => self.full.mul_f64(age.div_duration_f64(self.grows_for)),
@@ -35,7 +40,7 @@ impl Lag {
 pub(crate) fn slow_down(world: &World, random: &mut Rng, at: usize) -> Duration {
     let full = Duration::from_millis(random.u64(500..5000));
     let grows_for = if random.u32(0..4) == 0 { Duration::ZERO } else { full.mul_f64(random.f64()) };
-    let lag = Lag { since: Instant::now(), grows_for, full };
+    let lag = Lag::growing(full, grows_for);
     let (inward, outward, what) = match random.u32(0..4) {
         0 => (true, true, "fault: links slow both ways"),
         1 => (false, true, "fault: links slow one way"),
@@ -55,7 +60,7 @@ pub(crate) fn slow_down(world: &World, random: &mut Rng, at: usize) -> Duration 
 }
 
 /// Cuts a machine off from all others, but lets the messages on their way arrive.
-pub(crate) fn isolate_behind(world: &World, at: usize) {
+pub fn isolate_behind(world: &World, at: usize) {
     world.count("fault: cut behind the messages under way");
     for other in (0..world.machines.borrow().len()).filter(|other| *other != at) {
         world.network.cut_behind(at, other);

@@ -13,12 +13,13 @@ use quorate_server::access::Access;
 use quorate_server::api::grpc::kv::Kv;
 use quorate_server::api::grpc::lease::Lease;
 use quorate_server::member::refusable;
+use quorate_sim::links::{Lag, isolate_behind};
 use quorate_sim::machine::Machine;
 use quorate_sim::operator::{Layout, Operator};
 use quorate_sim::users::User;
 use quorate_sim::world::Failure;
 use tokio::task::{JoinHandle, spawn_local};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use super::disks::waits_for_its_disk;
 use super::{A_WHILE, operate, operate_three};
@@ -207,6 +208,33 @@ async fn renew_at_a_deposed_leader(operator: &Operator, then: impl AsyncFn(usize
 #[test]
 fn no_lease_ends_early_after_a_fast_election() {
     operate_three(async |operator| renew_at_a_deposed_leader(operator, async |_, _| {}).await);
+}
+
+/// The answers that are still under way make the old leader believe in its quorum for 3 s more.
+#[test]
+fn no_lease_ends_early_after_late_answers() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        let lease = grant(operator, 5).await;
+        let lag = Lag::growing(30 * TICK, 60 * TICK);
+        (1..3).for_each(|from| operator.world.network.slow_down(from, 0, lag));
+        let cut_at = Instant::now() + 120 * TICK;
+        let renewing = async {
+            while renew(operator, 0, lease).await {
+                sleep(TICK / 4).await;
+            }
+            assert!(Instant::now() >= cut_at, "the slow links alone have ended the renewals");
+        };
+        let cutting = async {
+            sleep_until(cut_at).await;
+            isolate_behind(&operator.world, 0);
+        };
+        tokio::join!(renewing, cutting);
+        let member = operator.world.process(1).unwrap().access.member.clone();
+        operator.until("the lease ends", || !member.now().leases.contains(LeaseId(lease))).await;
+        operator.world.network.speed_up();
+        operator.finish().await;
+    });
 }
 
 #[test]
