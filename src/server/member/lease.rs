@@ -8,7 +8,7 @@ use quorate_core::admission::{Cost, Flow, Lane};
 use quorate_core::lease::LessorError;
 use quorate_core::types::LeaseId;
 use quorate_proto::etcdserverpb as pb;
-use tokio::sync::oneshot;
+use tokio::sync::{OwnedSemaphorePermit, oneshot};
 use tokio::time::Instant;
 use tonic::Status;
 
@@ -18,6 +18,9 @@ use crate::actors::request::RequestError;
 use crate::actors::transport::Renew;
 use crate::state::shared::PublishedState;
 use crate::status;
+
+/// How many keep-alives may wait for a confirmation, beyond those that each stream has in flight.
+pub(super) const WAITING_RENEWALS_MAX: usize = 16_384;
 
 /// This member does not track lease expiry: it is not the leader, or has not applied the first
 /// entry of its term.
@@ -63,6 +66,16 @@ impl Member {
             return ttls;
         }
         vec![None; count]
+    }
+
+    /// Returns room for one more keep-alive of a stream, if keep-alives have to wait for a
+    /// confirmation of this leader. Only a keep-alive that was read keeps its lease from expiring,
+    /// and a client sends those of all its leases on one stream.
+    pub fn room_to_await_confirmation(&self) -> Option<OwnedSemaphorePermit> {
+        if !self.is_leading() || self.is_confirmed() {
+            return None;
+        }
+        self.waiting_renewals.clone().try_acquire_owned().ok()
     }
 
     /// Renews a lease, locally or through the leader. Returns its TTL, or 0 if it does not exist.

@@ -147,6 +147,8 @@ pub struct Member {
     next_stream: AtomicU64,
     /// The total size of pending proposals.
     proposed_bytes: AtomicUsize,
+    /// See [`Member::room_to_await_confirmation`].
+    waiting_renewals: Arc<tokio::sync::Semaphore>,
     refusals: Mutex<Refusals>,
     /// When the last read-index round timed out.
     read_round_failed: Mutex<Option<Instant>>,
@@ -175,6 +177,7 @@ impl Member {
             transports,
             next_stream: AtomicU64::new(1),
             proposed_bytes: AtomicUsize::new(0),
+            waiting_renewals: Arc::new(tokio::sync::Semaphore::new(lease::WAITING_RENEWALS_MAX)),
             defragmentation: Default::default(),
             disk_probe: probe::DiskProbe::new(volumes),
             v2_gets: Default::default(),
@@ -295,10 +298,13 @@ impl Member {
     /// Whether this member is the leader. If no quorum has confirmed that recently, another leader
     /// may have been elected, so this waits for a read-index round.
     pub async fn leads(self: &Arc<Self>) -> bool {
-        let (shared, election_ms) = (&self.shared, self.limits.election.as_millis() as u64);
         self.is_leading()
-            && (shared.confirmation().covers(shared.term(), shared.now(), election_ms)
-                || (self.read_index().await.is_ok() && self.is_leading()))
+            && (self.is_confirmed() || (self.read_index().await.is_ok() && self.is_leading()))
+    }
+
+    fn is_confirmed(&self) -> bool {
+        let (shared, election_ms) = (&self.shared, self.limits.election.as_millis() as u64);
+        shared.confirmation().covers(shared.term(), shared.now(), election_ms)
     }
 
     /// Ends all streams and refuses new ones. Unary calls are served until the connections have

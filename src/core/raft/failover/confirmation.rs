@@ -12,11 +12,11 @@ use crate::types::{Term, Uptime};
 
 /// Returns the time by which a new leader extends every lease.
 ///
-/// One election timeout covers the renewals that [`Confirmation::covers`] allows. A leader that runs
-/// etcd or Quorate up to 0.6 renews leases for two election timeouts after it is cut off. Without
-/// fast elections, one of them passes before a successor is elected. A new leader cannot tell
-/// whether a fast election has just happened: it may have missed that election, or a voter may have
-/// granted its vote early. So the leader always assumes a fast election.
+/// One election timeout covers the renewals that [`Confirmation::covers`] allows. A leader that
+/// runs etcd or Quorate up to 0.6 renews leases for two election timeouts after it is cut off.
+/// Without fast elections, one of them passes before a successor is elected. A new leader cannot
+/// tell whether a fast election has just happened: it may have missed that election, or a voter may
+/// have granted its vote early. So the leader always assumes a fast election.
 pub fn lease_extension_ms(election_ms: u64, fast_elections: bool) -> u64 {
     if fast_elections { 2 * election_ms } else { election_ms }
 }
@@ -32,7 +32,8 @@ impl Confirmation {
     /// Whether the leader of `term` may answer a keep-alive that has `arrived` at this time.
     ///
     /// A confirmation reaches four fifths of the shortest extension. So it also holds if the clock
-    /// of a successor runs up to 25 % faster than this member's.
+    /// of a successor runs up to 25 % faster than this member's. That assumes that the successor's
+    /// election timeout is no shorter.
     pub fn covers(self, term: Term, arrived: Uptime, election_ms: u64) -> bool {
         let reach_ms = lease_extension_ms(election_ms, false) * 4 / 5;
         self.term == term && arrived <= self.began.plus_ms(reach_ms)

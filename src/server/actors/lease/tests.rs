@@ -129,7 +129,8 @@ fn revokes_that_are_never_answered_do_not_stop_expiry() {
     });
 }
 
-/// The lease is unknown, which a deposed leader must not say either: its successor may have granted it.
+/// The lease is unknown, which a deposed leader must not say either: its successor may have granted
+/// it.
 #[test]
 fn a_keep_alive_waits_for_a_confirmation_of_its_own_term() {
     actix::System::new().block_on(async {
@@ -156,5 +157,26 @@ fn a_keep_alive_waits_for_a_confirmation_of_its_own_term() {
         let renewed = ask().await;
         manager.do_send(LeaderChanged { leading: false, term: Term(3) });
         assert_eq!(renewed.await, Ok(RenewResult::NotPrimary));
+    });
+}
+
+#[test]
+fn a_batch_of_a_follower_waits_for_a_confirmation_too() {
+    actix::System::new().block_on(async {
+        let shared = Bench::new().shared;
+        shared.raft.term.store(2, Ordering::Release);
+        shared.set_leader(shared.member_id);
+        let raft = Mailbox::<RaftActor>::new(16).addr();
+        let options = LessorOptions { retry_ms: TIMEOUT.as_millis() as u64, ..Default::default() };
+        let manager = LeaseManager::new(shared.clone(), raft, options, TIMEOUT, false).start();
+        let id = LeaseId(1);
+        manager.do_send(LeaseChanges(vec![LeaseChange::Granted { id, ttl: 600, remaining: 0 }]));
+        manager.do_send(Promoted(Term(2)));
+        let mut renewed = Box::pin(manager.send(TryRenew(vec![id])));
+        // The manager handles its messages in order, so it has seen the batch after this one.
+        manager.send(ListLeases).await.unwrap();
+        assert!((&mut renewed).now_or_never().is_none(), "answered without a confirmation");
+        manager.do_send(LeaderChanged { leading: false, term: Term(3) });
+        assert_eq!(renewed.await.unwrap(), [None]);
     });
 }

@@ -41,8 +41,8 @@ use crate::status;
 #[derive(Clone)]
 pub struct Lease(pub Arc<Access>);
 
-/// The maximum number of concurrent renewals on one stream. Renewals run concurrently because a
-/// client renews all its leases over one stream, and each may need a round trip to the leader.
+/// The number of concurrent renewals that every stream may have. Renewals run concurrently because
+/// a client renews all its leases over one stream, and each may need a round trip to the leader.
 const RENEWALS_IN_FLIGHT: usize = 64;
 
 /// The estimated memory in bytes of one list item in a response: a lease, or an attached key (not
@@ -198,7 +198,7 @@ struct Sender {
 }
 
 /// Turns a stream of keep-alive requests into a stream of responses.
-struct KeepAlives<S> {
+pub struct KeepAlives<S> {
     lease: Lease,
     sender: Arc<Sender>,
     labels: Labels,
@@ -236,7 +236,9 @@ where
             {
                 return Poll::Ready(renewed);
             }
-            if self.closed || self.renewals.len() == RENEWALS_IN_FLIGHT {
+            let needs_room = self.renewals.len() >= RENEWALS_IN_FLIGHT;
+            let room = needs_room.then(|| self.lease.0.member.room_to_await_confirmation());
+            if self.closed || matches!(room, Some(None)) {
                 return Poll::Pending;
             }
             let Some(request) = ready!(self.requests.poll_next_unpin(cx)?) else {
@@ -247,7 +249,7 @@ where
             let id = || vec![KeyValue::new("id", request.id)];
             let step = self.trace.as_ref().map(|trace| trace.step("lease_renew", id()));
             let renewal = self.lease.clone().keep_alive(request, self.sender.clone(), self.labels);
-            self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop(step))));
+            self.renewals.push_back(Box::pin(renewal.inspect(move |_| drop((step, room)))));
         }
     }
 }
@@ -269,7 +271,11 @@ where
 }
 
 impl Lease {
-    fn keep_alives<S>(&self, request: Request<S>) -> Result<MeteredStream<KeepAlives<S>>, Status> {
+    /// Opens a `LeaseKeepAlive` stream on any source of requests.
+    pub fn keep_alives<S>(
+        &self,
+        request: Request<S>,
+    ) -> Result<MeteredStream<KeepAlives<S>>, Status> {
         let (metadata, extensions, requests) = request.into_parts();
         let origin = RequestContext { metadata: &metadata, extensions: &extensions };
         let (call, credentials, trace) =

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use futures_util::stream::{self, StreamExt as _};
 use quorate_core::types::{LeaseId, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::kv_server::Kv as _;
@@ -232,6 +233,27 @@ fn no_lease_ends_early_after_late_answers() {
         tokio::join!(renewing, cutting);
         let member = operator.world.process(1).unwrap().access.member.clone();
         operator.until("the lease ends", || !member.now().leases.contains(LeaseId(lease))).await;
+        operator.world.network.speed_up();
+        operator.finish().await;
+    });
+}
+
+/// If a stream read only a few keep-alives in each round, most of these leases would expire.
+#[test]
+fn all_keep_alives_of_a_stream_wait_for_the_same_round() {
+    operate_three(async |operator| {
+        lead(operator, 0).await;
+        let lease = grant(operator, 60).await;
+        let lag = Lag::growing(20 * TICK, 40 * TICK);
+        (1..3).for_each(|from| operator.world.network.slow_down(from, 0, lag));
+        sleep(60 * TICK).await;
+        let access = operator.world.process(0).unwrap().access.clone();
+        let requests = stream::iter((0..1000).map(|_| Ok(pb::LeaseKeepAliveRequest { id: lease })));
+        let asked = Instant::now();
+        let answers = Lease(access).keep_alives(tonic::Request::new(requests)).unwrap();
+        let ttls: Vec<i64> = answers.map(|answer| answer.unwrap().ttl).collect().await;
+        assert_eq!(ttls, [60; 1000]);
+        assert!((5 * TICK..20 * TICK).contains(&asked.elapsed()), "{:?}", asked.elapsed());
         operator.world.network.speed_up();
         operator.finish().await;
     });
