@@ -6,7 +6,7 @@ use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership}
 use quorate_core::raft::confchange;
 use quorate_core::raft::restart::{self, Origin};
 use quorate_core::repair::bump::PendingBump;
-use quorate_core::types::{Index, MemberId};
+use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;
 use quorate_storage::lineage_file::LineageFile;
 use quorate_storage::wal::{RecoveredWal, Wal};
@@ -163,7 +163,14 @@ pub fn force(
     let own = MemberId(recovered.metadata.node_id());
     let before = recovered.hard_state.commit;
     let entries = rewrite(recovered, membership, applied, own)?;
-    file.update(|saved| saved.bump = PendingBump::new(amount, recovered.end()))?;
+    file.update(|saved| {
+        saved.bump = PendingBump::new(amount, recovered.end());
+        // The operator wants this WAL, which does not descend from the accepted copy. Otherwise the
+        // next start would take it for a rollback.
+        if saved.lineage.is_newer_than_wal(Term(recovered.hard_state.term)) {
+            saved.lineage.rollback = None;
+        }
+    })?;
     log.append(&entries, Some(&recovered.hard_state))?;
     log.sync()?;
     tracing::info!(

@@ -23,7 +23,10 @@ fn member_files(config: &Config, disk: &SharedDisk) -> DamagedDir {
 /// that is older than its lineage.
 pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Result<(), Finding> {
     let files = member_files(config, disk);
-    check_lineage(&files, log_end)?;
+    // A forced start gives up that acceptance.
+    if !config.cluster.force_new {
+        check_lineage(&files, log_end)?;
+    }
     let file = files.ledger_file();
     let Some(own) = file.read().map(|ledger| ledger.own).filter(|own| !log_end.reaches(*own))
     else {
