@@ -23,6 +23,9 @@ use crate::status;
 /// long as the request itself.
 const NAME_SHOWN_MAX: usize = 128;
 
+/// The address under which all blocked clients wait for bcrypt.
+const BLOCKED: u64 = u64::MAX;
+
 impl Access {
     /// Hashes a new password, and returns the hash in the form stored in the raft log. `principal`
     /// needs the permission for `asked`, the request that sets the password. Hashing is expensive,
@@ -45,7 +48,7 @@ impl Access {
         let is_blocked =
             self.member.limiter().policy().blocks_client(Client { user, address }, None);
         Flow {
-            user: if is_blocked { u64::MAX } else { FxBuildHasher.hash_one(address) },
+            user: if is_blocked { BLOCKED } else { FxBuildHasher.hash_one(address) },
             connection: FxBuildHasher.hash_one((address, user)),
         }
     }
@@ -111,7 +114,13 @@ impl Access {
         };
         let is_user = hash.is_some();
         let stamp = Stamp::of(hash.as_deref().unwrap_or_default().as_bytes());
-        if self.passwords.compare(flow, clear, hash).await? {
+        // Each login is a raft entry, and no limit refuses it. So only bcrypt slows down a blocked
+        // client that logs in again and again.
+        let is_right = match flow.user {
+            BLOCKED => self.passwords.compare_afresh(flow, clear, hash).await?,
+            _ => self.passwords.compare(flow, clear, hash).await?,
+        };
+        if is_right {
             return Ok((revision, stamp));
         }
         // An unknown name may be a password that was typed into the wrong field, so it is not

@@ -119,6 +119,21 @@ impl Passwords {
         self.run(flow, compare).await
     }
 
+    /// Like [`Passwords::compare`], but always runs bcrypt.
+    ///
+    /// # Errors
+    /// Fails if too many jobs are queued.
+    pub async fn compare_afresh(
+        &self,
+        flow: Flow,
+        clear: &str,
+        hash: Option<String>,
+    ) -> Result<bool, Status> {
+        let clear = clear.as_bytes()[..clear.len().min(password::BYTES_MAX)].to_vec();
+        let decoy = self.decoy.clone();
+        self.run(flow, move || is_right(&clear, hash.as_deref(), &decoy)).await
+    }
+
     async fn run<T: Send + 'static>(
         &self,
         flow: Flow,
@@ -257,7 +272,11 @@ mod tests {
         });
         working.await.unwrap();
         assert!(compare(CLEAR, &hash).await);
+        let mut afresh =
+            Box::pin(passwords.compare_afresh(Flow::default(), CLEAR, Some(hash.clone())));
+        assert!(futures_util::poll!(&mut afresh).is_pending(), "it has skipped the queue");
         drop(release);
+        assert!(afresh.await.unwrap());
         assert!(busy.await.unwrap().unwrap());
         assert!(!compare(CLEAR, &stored("new", 4)).await, "the user has another password");
     }

@@ -1,6 +1,7 @@
 //! Simple tokens: random strings kept in memory. Every member that has applied the login knows the
 //! token.
 
+use std::cmp::Reverse;
 use std::hash::{BuildHasher, BuildHasherDefault};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,6 +18,9 @@ const PREFIX_LETTERS: usize = 16;
 const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 /// The number of maps that share the tokens. A login locks only one of them.
 const SHARDS: usize = 16;
+/// The most tokens in a shard. A remembered password makes logins cheap, so bcrypt does not bound
+/// their number.
+const SHARD_TOKENS_MAX: usize = 8192;
 
 /// A token's user and expiry.
 pub(super) struct TokenEntry {
@@ -30,6 +34,26 @@ struct Shard {
     /// The time of the next sweep for expired tokens. Without sweeps, an expired token would be
     /// removed only when a client presents it.
     sweep_at: Uptime,
+}
+
+impl Shard {
+    /// Ends a quarter of the tokens: the least recently used of the users that have the most.
+    fn make_room(&mut self) {
+        let by_use = self.tokens.iter().map(|(token, stored)| {
+            (&stored.user, Reverse(stored.ends.load(Ordering::Acquire)), token)
+        });
+        let mut by_use = Vec::from_iter(by_use);
+        by_use.sort_unstable();
+        let by_rank = by_use.chunk_by(|a, b| a.0 == b.0).flat_map(|of_user| {
+            of_user.iter().enumerate().map(|(rank, (_, ends, token))| (rank, *ends, *token))
+        });
+        let mut by_rank = Vec::from_iter(by_rank);
+        by_rank.sort_unstable();
+        let surplus = by_rank.iter().skip(SHARD_TOKENS_MAX / 4 * 3);
+        for token in Vec::from_iter(surplus.map(|(.., token)| (*token).clone())) {
+            self.tokens.remove(&token).expect("just seen").ends.store(0, Ordering::Release);
+        }
+    }
 }
 
 /// All simple tokens of a member.
@@ -119,6 +143,9 @@ impl SimpleTokens {
             // With one sweep per TTL, a token stays in memory for at most twice its TTL.
             shard.sweep_at = Uptime(now.0 + self.ttl_ms);
             shard.tokens.retain(|_, stored| stored.ends.load(Ordering::Acquire) > now.0);
+        }
+        if shard.tokens.len() >= SHARD_TOKENS_MAX {
+            shard.make_room();
         }
         shard.tokens.insert(token.into(), stored);
     }

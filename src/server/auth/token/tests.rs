@@ -81,6 +81,23 @@ fn a_simple_token_is_sixteen_letters_and_the_index() {
 }
 
 #[test]
+fn a_flood_of_logins_ends_only_the_unused_tokens_of_its_own_user() {
+    let (tokens, hands) = simple();
+    let (bystander, unused) = (assign(&tokens, "bob", 1), assign(&tokens, "alice", 2));
+    let used = assign(&tokens, "alice", 3);
+    for index in 4..150_000 {
+        if index % 1000 == 0 {
+            hands.pass(Duration::from_millis(1));
+            assert!(user(&tokens, &used).is_some(), "after {index} logins");
+        }
+        assign(&tokens, "alice", index);
+    }
+    assert!(held(&tokens) <= 131_072, "{}", held(&tokens));
+    assert_eq!(user(&tokens, &bystander).as_deref(), Some("bob"));
+    assert_eq!(user(&tokens, &unused), None);
+}
+
+#[test]
 fn a_simple_token_ends_when_it_is_not_used() {
     let (tokens, hands) = simple();
     let token = assign(&tokens, "alice", 7);
