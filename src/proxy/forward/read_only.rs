@@ -1,10 +1,13 @@
 //! Identifies read-only requests. `--proxy readonly` forwards only these, and only these can be
 //! retried after a member may have executed them.
 
+use bytes::Bytes;
 use http::Method;
+use prost::Message as _;
 use quorate_client::frame;
-use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{AlarmRequest, TxnRequest, alarm_request::AlarmAction};
+use quorate_core::txn_outline::Outline;
+use quorate_proto::etcdserverpb::{AlarmRequest, alarm_request::AlarmAction};
+use quorate_proto::json;
 use quorate_proto::methods::Method as Rpc;
 
 /// Whether a read-only proxy may forward a request.
@@ -78,29 +81,20 @@ pub(super) fn is_reading_request(method: &Method, path: &str, body: Option<&[u8]
 impl Content {
     /// Returns whether a request, encoded as protobuf or JSON, is read-only.
     fn only_reads(self, request: &[u8], is_json: bool) -> bool {
-        fn read<M: prost::Message + Default + quorate_proto::json::Json>(
-            request: &[u8],
-            is_json: bool,
-        ) -> Option<M> {
-            match is_json {
-                true => quorate_proto::json::decode(request).ok(),
-                false => M::decode(request).ok(),
-            }
-        }
         match self {
-            Content::Txn => read(request, is_json).is_some_and(|txn| txn_reads(&txn)),
-            Content::Alarm => read(request, is_json)
-                .is_some_and(|alarm: AlarmRequest| alarm.action() == AlarmAction::Get),
+            // The outline takes the same memory for any number of operations.
+            Content::Txn => match is_json {
+                true => json::decode(request).ok(),
+                false => Outline::of(Bytes::copy_from_slice(request)).ok(),
+            }
+            .is_some_and(|txn| !txn.writes() && !txn.is_too_deep()),
+            Content::Alarm => match is_json {
+                true => json::decode(request).ok(),
+                false => AlarmRequest::decode(request).ok(),
+            }
+            .is_some_and(|alarm| alarm.action() == AlarmAction::Get),
         }
     }
-}
-
-fn txn_reads(txn: &TxnRequest) -> bool {
-    txn.success.iter().chain(&txn.failure).all(|operation| match &operation.request {
-        Some(Request::RequestRange(_)) | None => true,
-        Some(Request::RequestTxn(txn)) => txn_reads(txn),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => false,
-    })
 }
 
 /// Returns whether the call blocks until another client acts, so that a long wait does not indicate
@@ -163,6 +157,8 @@ mod tests {
         assert!(!reads("{"), "what cannot be read may write");
         assert!(!is_reading_request(&Method::POST, "/v3/kv/txn", None), "nor what is to come");
         assert!(is_reading_call("/etcdserverpb.KV/Txn", &[0; 5]));
+        let put = [0, 0, 0, 0, 7, 0x12, 5, 0x12, 3, 0x0a, 1, b'a'];
+        assert!(!is_reading_call("/etcdserverpb.KV/Txn", &put));
         assert!(!is_reading_call("/etcdserverpb.KV/Txn", &[1, 0, 0, 0, 0]), "it is compressed");
         assert!(is_reading_request(&Method::HEAD, "/v2/keys/a", None));
         assert!(Content::Alarm.only_reads(b"{}", true));
