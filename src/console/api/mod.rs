@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
 use self::plan_store::{PlanStore, Plans};
-use self::shares::{Owner, Pool};
+use self::shares::{Owner, Place, Pool};
 use self::sockets::Sockets;
 use self::tokens::Tokens;
 use crate::error::{Code, Error};
@@ -42,8 +42,13 @@ use crate::{BoxError, Response, json};
 const REQUESTS_MAX: usize = 16;
 /// The share of a user, which is as many requests as a browser sends at once.
 const REQUESTS_PER_USER: usize = 6;
-/// The share of all requests without a known user together, among them the logins.
+/// The share of all requests without a known user together.
 const REQUESTS_WITHOUT_USER: usize = 8;
+/// The maximum number of concurrent requests that lead to a login. They have places of their own,
+/// so that no other request can keep a user from logging in.
+const LOGINS_MAX: usize = 8;
+/// The maximum body size of such a request, which is read before it gets a place.
+const LOGIN_BODY_MAX: usize = 16 << 10;
 /// The maximum body size. It fits a base64 value of 3 MiB, twice the default of
 /// `--max-request-bytes`.
 const BODY_MAX: usize = 4 << 20;
@@ -60,6 +65,7 @@ pub struct Api {
     host: Arc<dyn Host>,
     tokens: Tokens,
     requests: Pool,
+    logins: Pool,
     sockets: Arc<Sockets>,
     plans: PlanStore,
 }
@@ -75,6 +81,7 @@ impl Api {
                 Owner::User(_) => REQUESTS_PER_USER,
                 _ => REQUESTS_WITHOUT_USER,
             }),
+            logins: Pool::new(LOGINS_MAX, |_| LOGINS_MAX),
             sockets: Arc::default(),
             plans: PlanStore::default(),
         }
@@ -92,13 +99,15 @@ impl Api {
         check_form(&head)?;
         let token = head.headers.get(AUTHORIZATION).and_then(bearer);
         let (mut visitor, owner) = self.tokens.visitor(&*self.host, &head, token)?;
-        // Even a request without credentials can hold its place, by sending its body slowly.
-        let sender = if owner == Owner::Nobody { &Owner::Unnamed } else { &owner };
-        let _place = timeout(WAIT_MAX, self.requests.take(sender)).await.map_err(|_| {
-            Error::new(Code::Unavailable, "the console is busy with other requests")
-                .hint("Try again.")
-        })?;
-        let body = read(body).await?;
+        let is_login = route == "login" || (route == "session" && owner == Owner::Nobody);
+        let (_place, body) = if is_login {
+            let body = read(body, LOGIN_BODY_MAX).await?;
+            (place(&self.logins, &Owner::Nobody).await?, body)
+        } else {
+            // Even a request without credentials can hold its place, by sending its body slowly.
+            let sender = if owner == Owner::Nobody { &Owner::Unnamed } else { &owner };
+            (place(&self.requests, sender).await?, read(body, BODY_MAX).await?)
+        };
         let local = route.strip_prefix("local/").filter(|route| LOCAL_ROUTES.contains(route));
         visitor.access.serializable = local.is_some();
         let plans = self.plans.of(owner);
@@ -111,6 +120,12 @@ impl Api {
             reply => reply,
         }
     }
+}
+
+async fn place(pool: &Pool, owner: &Owner) -> Result<Place, Error> {
+    timeout(WAIT_MAX, pool.take(owner)).await.map_err(|_| {
+        Error::new(Code::Unavailable, "the console is busy with other requests").hint("Try again.")
+    })
 }
 
 fn dispatch<'a>(
@@ -183,20 +198,23 @@ fn bearer(authorization: &HeaderValue) -> Option<&str> {
     scheme.eq_ignore_ascii_case("Bearer").then_some(token)
 }
 
-async fn read<B>(body: B) -> Result<Bytes, Error>
+async fn read<B>(body: B, max: usize) -> Result<Bytes, Error>
 where
     B: Body<Data = Bytes>,
     B::Error: Into<BoxError>,
 {
     let too_long = || {
-        Error::invalid(format!("the request is longer than {} MiB", BODY_MAX >> 20))
-            .hint("Write such a value with `quorate ctl put`.")
-            .status(StatusCode::PAYLOAD_TOO_LARGE)
+        match max {
+            BODY_MAX => Error::invalid(format!("the request is longer than {} MiB", max >> 20))
+                .hint("Write such a value with `quorate ctl put`."),
+            _ => Error::invalid(format!("the login is longer than {} KiB", max >> 10)),
+        }
+        .status(StatusCode::PAYLOAD_TOO_LARGE)
     };
-    if body.size_hint().lower() > BODY_MAX as u64 {
+    if body.size_hint().lower() > max as u64 {
         return Err(too_long());
     }
-    match timeout(WAIT_MAX, Limited::new(body, BODY_MAX).collect()).await {
+    match timeout(WAIT_MAX, Limited::new(body, max).collect()).await {
         Ok(Ok(whole)) => Ok(whole.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => Err(too_long()),
         Ok(Err(error)) => Err(Error::invalid(format!("cannot read the request: {error}"))),

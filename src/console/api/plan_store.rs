@@ -15,8 +15,8 @@ use crate::host::Visitor;
 
 const LIFETIME: Duration = Duration::from_secs(30 * 60);
 const PLANS_MAX: usize = 256;
-/// How many plans are built or applied at once, which takes memory outside the store. Each owner has
-/// one turn, and a user may be two owners.
+/// How many plans are built or applied at once, which takes memory outside the store. Each owner
+/// has one turn, and a user may be two owners.
 const TURNS_MAX: usize = 3;
 
 struct Kept {
@@ -180,7 +180,7 @@ mod tests {
         let unnamed = store.of(Owner::Unnamed);
         let insert = |plans: &Plans, bytes| plans.insert(None, plan(bytes), 1_000_000).is_ok();
         assert!(!insert(&team, 600_000) && insert(&team, 400_000) && insert(&unnamed, 200_000));
-        let fill = |plans| std::iter::repeat(plans).take_while(|it| insert(it, 0)).count();
+        let fill = |plans: &Plans| std::iter::repeat(plans).take_while(|it| insert(it, 0)).count();
         assert_eq!([fill(&team), fill(&unnamed)], [127, 63]);
         assert!(insert(&root, 200_000));
         let _turns = [team.turn().await, unnamed.turn().await, root.turn().await];

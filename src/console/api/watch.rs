@@ -142,6 +142,7 @@ async fn converse(
     sockets: &Sockets,
 ) -> (CloseCode, &'static str) {
     const GONE: (CloseCode, &str) = (CloseCode::Normal, "");
+    const NO_LOGIN: (CloseCode, &str) = (CloseCode::Policy, "the socket has no login");
     const TOO_MANY: (CloseCode, &str) = (CloseCode::Again, "the console has too many sockets");
     let (updates, mut outbox) = mpsc::channel(1);
     let mut running = FuturesUnordered::new();
@@ -158,7 +159,7 @@ async fn converse(
             Some(update) = outbox.recv() => update,
             Some(_) = running.next() => continue,
             owner = &mut unowned => {
-                let Some(owner) = owner else { return (CloseCode::Policy, "the socket has no login") };
+                let Some(owner) = owner else { return NO_LOGIN };
                 place = sockets.owned.try_take(&owner);
                 if place.is_none() {
                     return TOO_MANY;
@@ -212,8 +213,13 @@ async fn converse(
             handles.remove(id).inspect(abort);
         }
         let text = serde_json::to_string(&update).expect("an update has no maps");
-        if socket.send(Message::text(text)).await.is_err() {
-            return GONE;
+        tokio::select! {
+            biased;
+            sent = socket.send(Message::text(text)) => if sent.is_err() {
+                return GONE;
+            },
+            // Otherwise a socket without a login could stay by not reading.
+            _ = &mut unowned => return NO_LOGIN,
         }
     }
 }

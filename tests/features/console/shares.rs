@@ -1,6 +1,8 @@
 //! Tests that one user, or a visitor without a login, leaves the console usable for root.
 
 use serde_json::json;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
 
 use super::Browser;
 use super::users::prepare;
@@ -38,6 +40,30 @@ async fn a_user_leaves_room_for_the_plans_of_root_also_under_its_name() {
         assert_eq!(page.refused("undo/plan", undo.clone()).await, "503 unavailable");
     }
     root.ok("undo/plan", undo).await;
+}
+
+#[tokio::test]
+async fn slow_requests_without_a_login_keep_nobody_from_logging_in() {
+    let (member, [stranger, ..]) = secured().await;
+    let port = member.client_port;
+    let head = format!(
+        "POST /console/api/get HTTP/1.1\r\nhost: 127.0.0.1:{port}\r\ncontent-type: application/json\r\n\
+         origin: http://127.0.0.1:{port}\r\ncontent-length: 100\r\nexpect: 100-continue\r\n\r\n"
+    );
+    let mut slow = Vec::new();
+    for _ in 0..8 {
+        let mut stream = TcpStream::connect(("127.0.0.1", port)).await.unwrap();
+        stream.write_all(head.as_bytes()).await.unwrap();
+        // The member asks for the body once the request has its place.
+        let mut answer = [0; 25];
+        stream.read_exact(&mut answer).await.unwrap();
+        assert_eq!(String::from_utf8_lossy(&answer), "HTTP/1.1 100 Continue\r\n\r\n");
+        slow.push(stream);
+    }
+    stranger.logged_in("root").await.ok("users", json!({})).await;
+    for stream in &slow {
+        assert!(stream.try_read(&mut [0]).is_err(), "the login has waited for its timeout");
+    }
 }
 
 #[tokio::test]
