@@ -300,7 +300,9 @@ impl Globals {
                 .map_err(|_| Failure::arguments("--auth-jwt-token is no token"))?;
             headers.insert("token", token);
         } else if !self.user.is_empty() {
-            credentials = Some(login(&self.user, &self.password, "Password: ")?);
+            let whole = with_password(&self.user).filter(|_| self.password.is_empty());
+            let user = whole.as_deref().unwrap_or(&self.user);
+            credentials = Some(login(user, &self.password, "Password: ")?);
         }
         let security = self.security()?;
         Ok(Access {
@@ -396,6 +398,12 @@ pub fn login(user: &str, password: &str, prompt: &str) -> Result<Credentials, Fa
         Some((name, password)) => Ok(Credentials::new(name, password)),
         None => Ok(Credentials::new(user, password::ask(prompt)?)),
     }
+}
+
+/// Returns `ETCDCTL_USER`, if it is `name` followed by a password.
+pub fn with_password(name: &str) -> Option<String> {
+    let user = std::env::var(variable("user")).ok()?;
+    (user.split_once(':')?.0 == name).then_some(user)
 }
 
 /// Returns the name of the environment variable that sets `flag`.

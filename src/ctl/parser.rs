@@ -14,7 +14,7 @@ use quorate_flags::command::is_switch;
 use quorate_flags::value::{boolean, duration, size_limit};
 
 use crate::failure::{Exit, Failure};
-use crate::globals::variable;
+use crate::globals::{variable, with_password};
 
 /// Applies these rules to `command`, and binds the global flags to their environment variables.
 pub fn with_rules(command: Command) -> Command {
@@ -63,12 +63,18 @@ pub fn can_have(flag: &Arg, value: &str) -> bool {
     }
 }
 
-/// Whether a flag has the values that its variable lists. The console prints such flags.
+/// Whether a flag says the same as its variable, as the flags do that the console prints.
 fn repeats_variable(arg: &Arg, matches: &ArgMatches, variable: &OsStr) -> bool {
-    let plain = |value: &str| value.strip_prefix("http://").unwrap_or(value).to_owned();
     let given = matches.get_raw(arg.get_id().as_str()).into_iter().flatten();
-    let given = given.map(|value| value.to_str().map(plain));
-    variable.to_str().is_some_and(|listed| given.eq(listed.split(',').map(plain).map(Some)))
+    let given: Option<Vec<&str>> = given.map(OsStr::to_str).collect();
+    let (Some(given), Some(variable)) = (given, variable.to_str()) else { return false };
+    let (given, absolute) = (given.join(","), |file: &str| std::path::absolute(file).ok());
+    match arg.get_long() {
+        Some("endpoints") => given.replace("http://", "") == variable.replace("http://", ""),
+        Some("cacert" | "cert" | "key") => absolute(&given) == absolute(variable),
+        Some("user") => given == variable || with_password(&given).is_some(),
+        _ => given == variable,
+    }
 }
 
 /// Refuses a flag whose variable has another value, because it is unclear which is meant.

@@ -9,6 +9,7 @@ use super::Browser;
 use crate::kit::browser::{b64, command};
 use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
+use crate::kit::login::{CHEAP, password};
 use crate::kit::ports::{free_address, free_listener};
 use crate::kit::process::{BINARY, TIMEOUT};
 use crate::kit::server::{Kind, Member};
@@ -89,8 +90,10 @@ async fn a_request_that_the_browser_aborts_cancels_its_call() {
 
 #[tokio::test]
 async fn its_command_runs_in_its_own_environment() {
-    let member = Member::start(Kind::Memory).await;
-    let variable = [("ETCDCTL_ENDPOINTS", member.client_url())];
+    let member = Member::with_flags(Kind::Memory, &CHEAP).await;
+    super::users::prepare(&member).await;
+    let user = format!("root:{}", password("root"));
+    let variable = [("ETCDCTL_ENDPOINTS", member.client_url()), ("ETCDCTL_USER", user)];
     let mut console = command(&[]);
     console.envs(variable.clone());
     let session = Browser::on(console).ok("session", json!({})).await;
