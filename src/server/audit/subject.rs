@@ -123,7 +123,7 @@ pub struct Subject {
     /// The lease that the request revokes, as it was when the request started. Cloning it copies no
     /// keys.
     ending: Option<Lease>,
-    /// The number of the lease's keys that are omitted from `ops`.
+    /// The number of keys that are omitted from `ops`.
     omitted: usize,
 }
 
@@ -166,6 +166,11 @@ impl Subject {
     pub fn ending_lease(&mut self, id: LeaseId, leases: &LeaseTable) {
         self.lease(id.0);
         self.ending = leases.get(id).cloned();
+    }
+
+    /// Records the number of operations of a request that was refused without being decoded.
+    pub fn undecoded(&mut self, operations: usize) {
+        self.omitted = operations;
     }
 
     /// Records the keys that were deleted by revoking the lease.
@@ -232,7 +237,7 @@ impl Subject {
         for (name, value) in &self.fields {
             line.field(name, value);
         }
-        if self.ops.is_empty() {
+        if self.ops.is_empty() && self.omitted == 0 {
             return emit(line);
         }
         let mut shown = Vec::new();

@@ -52,6 +52,10 @@ impl OversizedTxn {
         status::of(self.fault)
     }
 
+    pub(super) fn entries(&self) -> usize {
+        self.outline.entries()
+    }
+
     pub(super) fn writes(&self) -> bool {
         self.outline.writes()
     }

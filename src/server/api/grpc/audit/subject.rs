@@ -56,6 +56,7 @@ subjects! { |access, it|
     pb::PutRequest => |request| it.key(put(access, request));
     pb::DeleteRangeRequest => |request| it.key(delete(request));
     pb::TxnRequest => |request| it.ops.push(txn(access, request));
+    OversizedTxn => |txn| it.undecoded(txn.entries());
     pb::CompactionRequest => |request| it.number("compact_revision", request.revision);
     pb::WatchCreateRequest => |watch| {
         it.key(KeyOp::new(Action::Watch, &watch.key, &watch.range_end))
@@ -149,7 +150,6 @@ subjects! { |access, it|
 }
 
 without_subject! {
-    OversizedTxn,
     pb::LeaseLeasesRequest, pb::MemberListRequest, pb::StatusRequest, pb::DefragmentRequest,
     pb::HashRequest, pb::HashKvRequest, pb::SnapshotRequest, pb::AuthEnableRequest,
     pb::AuthDisableRequest, pb::AuthStatusRequest, pb::AuthUserListRequest, pb::AuthRoleListRequest,
