@@ -146,7 +146,8 @@ fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
 /// Returns the name of a user or a role as it is, unless it could control a terminal or forge a
 /// line.
 pub fn name(name: &str) -> String {
-    if name.chars().all(is_printable) { name.to_owned() } else { quoted(name.as_bytes()) }
+    let is_plain = |letter| is_printable(letter) || matches!(letter, '"' | '\\');
+    if name.chars().all(is_plain) { name.to_owned() } else { quoted(name.as_bytes()) }
 }
 
 /// Quotes `bytes` as Go quotes a string.
