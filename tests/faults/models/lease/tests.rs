@@ -23,28 +23,27 @@ fn no_lease_ends_early() {
 #[ignore = "large bounds: scripts/check-models"]
 fn no_lease_ends_early_within_large_bounds() {
     holds("leases, more time", Leases { ticks: 6, ..SMALL });
-    holds("leases, three leaders", Leases { members: 3, terms: 3, keep_alives: 1, ..SMALL });
+    holds("leases, three leaders", Leases { members: 3, terms: 3, rounds: 1, ..SMALL });
 }
 
 #[test]
 fn each_rule_is_needed() {
-    let once = Leases { rounds: 1, keep_alives: 1, ..SMALL };
-    for (rule, bounds, property) in [
-        (Rule::AwaitConfirmation, once, LASTS),
-        (Rule::DateByBeginning, once, LASTS),
-        (Rule::Hold, once, HELD),
-        (Rule::Extend, once, LASTS),
-        (Rule::KeepExtension, Leases { ticks: 2, ..SMALL }, LASTS),
-        (Rule::ProposeInOwnTerm, once, LASTS),
-        (Rule::NeverRepeatRevoke, once, LASTS),
+    for (rule, property) in [
+        (Rule::AwaitConfirmation, LASTS),
+        (Rule::DateByBeginning, LASTS),
+        (Rule::Hold, HELD),
+        (Rule::Extend, LASTS),
+        (Rule::KeepExtension, LASTS),
+        (Rule::ProposeInOwnTerm, LASTS),
+        (Rule::NeverRepeatRevoke, LASTS),
     ] {
-        let model = Leases { without: Some(rule), ..bounds };
+        let model = Leases { without: Some(rule), ..SMALL };
         fails(&format!("leases without {rule:?}"), model, property);
     }
 }
 
 #[test]
 fn the_bound_on_the_drift_is_needed() {
-    let model = Leases { clocks: [250, 500], rounds: 1, keep_alives: 1, ..SMALL };
+    let model = Leases { clocks: [250, 500], ..SMALL };
     fails("leases, a clock twice as fast", model, LASTS);
 }
