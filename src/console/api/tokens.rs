@@ -38,8 +38,8 @@ impl Tokens {
         format!("{name}.{}:{token}", BASE64_URL_SAFE_NO_PAD.encode(signature))
     }
 
-    /// Returns the visitor who sent a request. `shown` is a token from [`Tokens::issue`], perhaps of
-    /// another console, or a raw token of the cluster.
+    /// Returns the visitor who sent a request. `shown` is a token from [`Tokens::issue`], perhaps
+    /// of another console, or a raw token of the cluster.
     pub fn visitor(
         &self,
         host: &dyn Host,

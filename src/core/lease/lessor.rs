@@ -250,9 +250,9 @@ impl Lessor {
         Renewal::Renewed { ttl }
     }
 
-    /// Keeps a lease from expiring while a keep-alive that arrives `now` waits for a confirmation of
-    /// the leadership. A lease that has already expired is not held, because its revoke may be in
-    /// the raft log.
+    /// Keeps a lease from expiring while a keep-alive that arrives `now` waits for a confirmation
+    /// of the leadership. A lease that has already expired is not held, because its revoke may be
+    /// in the raft log.
     pub fn hold(&mut self, id: LeaseId, now: Uptime) {
         if let Some(lease) = self.leases.get_mut(&id).filter(|lease| !lease.has_expired(now)) {
             lease.held_since = Some(now);

@@ -1,7 +1,7 @@
 //! Keeps members from taking the proxy's certificate for the identity of its clients.
 //!
-//! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot refuse
-//! such a certificate as the gRPC proxy does, because v2 clients of etcd's proxy rely on it.
+//! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot
+//! refuse such a certificate as the gRPC proxy does, because v2 clients of etcd's proxy rely on it.
 
 use std::path::Path;
 

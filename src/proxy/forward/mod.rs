@@ -63,7 +63,8 @@ pub struct Settings {
     pub peer_tls: quorate_net::tls::Client,
     /// The TLS settings for client URLs.
     pub security: Security,
-    /// Whether gRPC clients without a login act as the user that the certificate in `security` names.
+    /// Whether gRPC clients without a login act as the user that the certificate in `security`
+    /// names.
     pub lends_certificate: bool,
     /// How long an endpoint is skipped after a failure.
     pub failure_wait: Duration,

@@ -1,11 +1,12 @@
 //! Compares the list of etcd's changes (`src/core/etcd_changes/`) with real releases. Quorate and
 //! one release get the calls of `transcript.txt`, as JSON and over gRPC.
 //!
-//! A line has the caller, the path and the body. The caller is `nobody`, `dead` (a bad token), `user`,
-//! `root`, or `each` of them. `watch+1` skips one message. `--- NAME` starts new members.
+//! A line has the caller, the path and the body. The caller is `nobody`, `dead` (a bad token),
+//! `user`, `root`, or `each` of them. `watch+1` skips one message. `--- NAME` starts new members.
 //!
-//! Two answers may differ only by a change that is later than the release: the one for which Quorate
-//! has counted a refusal, or one that the line names behind `=>`. Each such change has to show.
+//! Two answers may differ only by a change that is later than the release: the one for which
+//! Quorate has counted a refusal, or one that the line names behind `=>`. Each such change has to
+//! show.
 
 mod docs;
 mod send;
@@ -151,8 +152,8 @@ impl Comparison {
         ours.retain(|name, _| theirs.contains_key(name));
     }
 
-    /// Returns what is wrong with two answers. `counted` is the change for which Quorate has counted
-    /// a refusal.
+    /// Returns what is wrong with two answers. `counted` is the change for which Quorate has
+    /// counted a refusal.
     fn judge(
         &mut self,
         (ours, theirs): (&Value, &Value),

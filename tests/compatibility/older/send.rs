@@ -1,5 +1,5 @@
-//! Sends a call that is written as JSON, through the gateway or over gRPC, and returns the answer as
-//! JSON.
+//! Sends a call that is written as JSON, through the gateway or over gRPC, and returns the answer
+//! as JSON.
 
 use bytes::{Buf, BufMut};
 use futures_util::{StreamExt, stream};

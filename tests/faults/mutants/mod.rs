@@ -102,7 +102,9 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
         files.map(|file| file.unwrap().path()).filter(|path| path.is_file())
     };
     let module = |crate_dir: &str, path: &str| {
-        let (module, _) = path.split_once("::tests::").expect("a test's path");
+        let (module, _) = path.split_once("tests::").expect("a test's path");
+        // The tests are in the module `tests`, or in one such as `single_node_tests`.
+        let (module, _) = module.rsplit_once("::").expect("a test's module");
         let module = root().join(crate_dir).join(module.replace("::", "/"));
         files(module.clone()).chain([module.with_extension("rs")]).collect()
     };

@@ -14,7 +14,7 @@ use crate::kit::deadlines::{LONG_TTL, stays_pending};
 use crate::kit::login::{Session, login, password, secured_with};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, wait_for};
+use crate::kit::rig::{self, TIMEOUT, wait_for};
 use crate::kit::server::{Kind, Member, get, kv, op, said, span};
 
 const BLOCK: &str = "limit add --name stop --address 127.0.0.1 --block --force --for";
@@ -231,14 +231,14 @@ async fn the_logins_of_a_blocked_client_do_not_keep_the_operator_out() {
     ctl.ok(&format!("{BLOCK} 1h")).await;
     let (api, is_full) = (member.api(), tokio::sync::Notify::new());
     // More logins are under way than the queue holds on any machine.
-    let logins = stream::repeat(()).for_each_concurrent(3000, async |()| {
+    let logins = stream::repeat(()).for_each_concurrent(5000, async |()| {
         if login(&api, "app", &password("app")).await.is_err() {
             is_full.notify_one();
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
         }
     });
     let operator = async {
-        is_full.notified().await;
+        tokio::time::timeout(TIMEOUT, is_full.notified()).await.expect("the queue fills");
         for _ in 0..3 {
             login(&member.api(), "root", &password("root")).await.unwrap();
         }

@@ -167,7 +167,7 @@ fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
         assert_eq!(doctor(&cluster.client_ports(), "")["wayBack"]["clusterVersion"], "3.5");
         let log = cluster.members[0].log_text();
         wait_metric(&cluster, 0, "quorate_cluster_version_held", 1.0).await;
-        assert!(log.contains("is misspelled") && log.contains("until the move from etcd"), "{log}");
+        assert!(log.contains("is misspelled") && log.contains("keep this name while"), "{log}");
     });
 }
 

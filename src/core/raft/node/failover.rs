@@ -215,8 +215,8 @@ impl Node {
         let (raft, failover) = (&mut self.raw.raft, &mut self.failover);
         failover.contacts.tick(&others, raft.leader_id != 0);
         failover.leader_silent += 1;
-        // Keep-alives wait at a leader that is cut off, until it steps down. The raft crate postpones
-        // its own quorum check with each leadership transfer.
+        // Keep-alives wait at a leader that is cut off, until it steps down. The raft crate
+        // postpones its own quorum check with each leadership transfer.
         if raft.state == StateRole::Leader && !failover.contacts.has_quorum() {
             raft.become_follower(raft.term, 0);
             return self.settle();

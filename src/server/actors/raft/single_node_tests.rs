@@ -2,10 +2,10 @@
 
 use quorate_core::cluster::membership::{ChangeContext, MemberRecord};
 use quorate_core::cluster::reconfig::ReconfigError;
-use quorate_core::command::LoggedCommand;
+use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::raft::{MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_PROP};
 use quorate_core::types::{MemberId, Term, Uptime};
-use quorate_proto::raftpb;
+use quorate_proto::{etcdserverpb as pb, raftpb};
 use tokio::sync::oneshot;
 
 use super::tests::proposal;
@@ -145,7 +145,9 @@ fn a_revoke_of_an_earlier_term_is_not_proposed() {
         go_on_alone(rig).await;
         let (term, before) = (rig.shared.term(), last_index(&rig.raft).await);
         for (decided, entries) in [(Term(term.0 - 1), 0), (term, 1)] {
-            let (revoke, _revoked) = proposal(100 + entries);
+            let (mut revoke, _revoked) = proposal(100 + entries);
+            let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 5 });
+            revoke.data = LoggedCommand::new(revoke.id, command).encode();
             rig.raft.do_send(LeaderProposals(decided, vec![revoke]));
             assert_eq!(last_index(&rig.raft).await, before + entries, "decided in term {decided}");
         }

@@ -35,7 +35,8 @@ pub async fn await_leader(member: &Member) -> Result<(), Status> {
 pub fn repeats_calls(origin: RequestContext<'_>) -> bool {
     let headers = origin.metadata.as_ref();
     headers.contains_key(&CLIENT_VERSION)
-        // A JSON client does not, but `--proxy` marks the gRPC calls that it relays in the same way.
+        // A JSON client does not, but `--proxy` marks the gRPC calls that it relays in the same
+        // way.
         && headers.get(&FROM_GATEWAY).is_none_or(|accepted| accepted == "application/grpc")
 }
 

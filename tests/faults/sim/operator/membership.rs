@@ -101,9 +101,9 @@ impl Cluster<'_> {
         }
     }
 
-    /// Starts `away`, and cuts its power while it catches up. Then it joins a minority of the voters
-    /// that was cut off just before, so that their logs are no longer than its own. It has mostly `known`
-    /// them before it went away.
+    /// Starts `away`, and cuts its power while it catches up. Then it joins a minority of the
+    /// voters that was cut off just before, so that their logs are no longer than its own. It has
+    /// mostly `known` them before it went away.
     async fn bring_back(&self, away: usize, known: &[usize], random: &mut Rng) {
         let (operator, world) = (self.operator, &self.operator.world);
         let voters = self.places(true);

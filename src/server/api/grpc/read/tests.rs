@@ -99,7 +99,8 @@ async fn assert_encodings_agree<R: QueryResponse>(access: &Arc<Access>, query: Q
     let (now, mut rows) = (access.member.now(), Vec::new());
     let mut scan = QueryScan::new(&now.store, access.member.header_of(&now));
     let all = Cost { keys: u64::MAX, bytes: u64::MAX };
-    scan.step(&query, &now.store, &now.leases, &ValueReader::new(&*now.engine), all, &mut rows).unwrap();
+    scan.step(&query, &now.store, &now.leases, &ValueReader::new(&*now.engine), all, &mut rows)
+        .unwrap();
     let (expected, mut json) = (R::of(&scan.summary, rows), Vec::new());
     layout::put_json(&expected, &mut json).unwrap();
     for encoding in [Encoding::Grpc, Encoding::GrpcGzip, Encoding::Json, Encoding::JsonWhole] {
