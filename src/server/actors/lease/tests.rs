@@ -141,20 +141,19 @@ fn a_keep_alive_waits_for_a_confirmation_of_its_own_term() {
         let options = LessorOptions { retry_ms: TIMEOUT.as_millis() as u64, ..Default::default() };
         let manager = LeaseManager::new(shared.clone(), raft, options, TIMEOUT, false).start();
         manager.do_send(Promoted(Term(2)));
-        let ask = async || {
-            let (reply, mut renewed) = oneshot::channel();
-            manager.send(Renewals(vec![(LeaseId(1), reply)])).await.unwrap();
-            assert!(renewed.try_recv().is_err(), "answered without a confirmation");
-            renewed
-        };
+        let ask = async |reply| manager.send(Renewals(vec![(LeaseId(1), reply)])).await.unwrap();
 
         shared.set_confirmation(Confirmation { term: Term(1), began: shared.now() });
-        let renewed = ask().await;
+        let (reply, mut renewed) = oneshot::channel();
+        ask(reply).await;
+        assert!(renewed.try_recv().is_err(), "answered without a confirmation");
         shared.set_confirmation(Confirmation { term: Term(2), began: shared.now() });
         assert_eq!(renewed.await, Ok(RenewResult::Gone));
 
         shared.set_confirmation(Confirmation::default());
-        let renewed = ask().await;
+        let (reply, mut renewed) = oneshot::channel();
+        ask(reply).await;
+        assert!(renewed.try_recv().is_err(), "answered without a confirmation");
         manager.do_send(LeaderChanged { leading: false, term: Term(3) });
         assert_eq!(renewed.await, Ok(RenewResult::NotPrimary));
     });
