@@ -34,7 +34,10 @@ pub struct LoggedCommand {
 /// Why a log entry cannot be understood.
 #[derive(thiserror::Error, Debug)]
 pub enum CommandError {
-    #[error("log entry does not decode as a request: {0}")]
+    #[error(
+        "log entry does not decode as a request: {0}. If it is a transaction that etcd has accepted with more than 49 \
+         levels, start etcd on this directory"
+    )]
     Malformed(#[from] DecodeError),
     /// Every release of etcd panics on such an entry, because skipping it would diverge from the
     /// other members.

@@ -434,7 +434,7 @@ impl AuthStore {
         batch: &mut Batch,
     ) -> Result<(), AuthError> {
         let given = request.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
-        if !permits_a_key(&given.key, &given.range_end) {
+        if is_empty_grant(request) {
             return Err(AuthError::InvalidManagement);
         }
         let mut role = self.role(&request.name)?.clone();
@@ -554,9 +554,11 @@ fn without_role(user: &User, role: &str) -> Option<User> {
     (changed.roles.len() < user.roles.len()).then_some(changed)
 }
 
-/// Whether the range of a permission contains any key.
-fn permits_a_key(key: &[u8], range_end: &[u8]) -> bool {
-    !key.is_empty() && (range_end.is_empty() || range_end == OPEN_END || key < range_end)
+/// Whether a grant has a permission whose range contains no key.
+pub fn is_empty_grant(grant: &pb::AuthRoleGrantPermissionRequest) -> bool {
+    grant.perm.as_ref().is_some_and(|Permission { key, range_end, .. }| {
+        key.is_empty() || !(range_end.is_empty() || range_end == OPEN_END || key < range_end)
+    })
 }
 
 #[cfg(test)]

@@ -4,9 +4,13 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
+use super::Reason;
+use crate::apply::StateMachine;
 use crate::auth::access::{
-    AccessRequest, KeyOperation, KeyOperations, Keys, Operation, RequiredPermission, need,
+    AccessRequest, Caller, KeyOperation, KeyOperations, Keys, Operation, RequiredPermission, need,
 };
+use crate::auth::is_empty_grant;
+use crate::command::{Command, LoggedCommand};
 
 /// A kind of call that etcd has come to refuse in more cases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -88,6 +92,24 @@ impl Call {
             }
             _ => return None,
         })
+    }
+
+    /// The kind of a log entry that `machine` has just refused, if an older etcd applies it.
+    pub fn of_refused(entry: &LoggedCommand, machine: &StateMachine) -> Option<(Call, Reason)> {
+        let caller = Caller { username: entry.username.clone(), revision: entry.auth_revision };
+        let permits = |need: &RequiredPermission<'_>| {
+            machine.auth.check(&caller, need, &machine.leases).is_ok()
+        };
+        match &entry.command {
+            Command::Txn(txn) => {
+                let reason = if caller.revision == 0 { Reason::NoLogin } else { Reason::Denied };
+                Some((Call::of(AccessRequest::Txn(txn), permits)?, reason))
+            }
+            Command::AuthRoleGrantPermission(grant) if is_empty_grant(grant) => {
+                permits(&RequiredPermission::Root).then_some((Call::EmptyGrant, Reason::Malformed))
+            }
+            _ => None,
+        }
     }
 }
 

@@ -39,7 +39,7 @@ pub const CHANGES: &[Change] = &[
         id: MEMBER_LIST,
         since: GUARDED,
         what: "The member list needs a login.",
-        hits: "Patroni 3.0.2 and 4.0.4 at their next start (not 4.1.6), and `endpoint ... --cluster` of etcdctl 3.5.18",
+        hits: "Patroni 3.0.2 and 4.0.4 at their next start (not 4.1.6), and `endpoint ... --cluster` of etcdctl 3.4.23 and 3.5.18",
         scope: Scope::Auth,
         decision: Follows {
             cure: "Upgrade the client, or start all members with `--member-list-without-login`.",
@@ -136,7 +136,7 @@ pub const CHANGES: &[Change] = &[
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Grant them before the first swap: in a mixed cluster, only etcd's members apply such a write.",
+            cure: "Grant them before the first swap. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
             refusals: &[(Call::NestedTxn, &[NoLogin, Denied])],
         },
     },
@@ -147,7 +147,7 @@ pub const CHANGES: &[Change] = &[
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Grant those rights before the first swap: in a mixed cluster, only etcd's members apply such a write.",
+            cure: "Grant those rights before the first swap. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
             refusals: &[(Call::TxnPut, &[Denied])],
         },
     },
@@ -169,7 +169,7 @@ pub const CHANGES: &[Change] = &[
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Correct the range. For all keys, grant `''` with `--prefix`.",
+            cure: "Correct the range. For all keys, grant `''` with `--prefix`. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
             refusals: &[(Call::EmptyGrant, &[Malformed])],
         },
     },

@@ -29,7 +29,6 @@ use tonic::{Code, Status};
 use self::denial_log::{Denial, DenialLog};
 pub use self::permissions::{Authorize, AuthorizeAt};
 pub use self::refusals::Caller;
-use self::refusals::Refusals;
 use quorate_core::auth::AuthError;
 use quorate_core::auth::access::{AccessRequest, RequiredPermission, need};
 use quorate_core::mvcc::{ReadError, ValueReader};
@@ -99,7 +98,6 @@ pub struct Access {
     passwords: Passwords,
     /// Rate-limits the log lines about denied calls.
     denial_log: DenialLog,
-    refusals: Refusals,
     audit: OnceLock<Arc<AuditLog>>,
 }
 
@@ -107,14 +105,7 @@ impl Access {
     /// Creates the access control for `member`. New passwords are hashed with `bcrypt_cost`.
     pub fn new(member: Arc<Member>, tokens: Arc<Tokens>, bcrypt_cost: u32) -> Arc<Self> {
         let (passwords, denial_log) = (Passwords::new(bcrypt_cost), DenialLog::default());
-        Arc::new(Access {
-            member,
-            tokens,
-            passwords,
-            denial_log,
-            refusals: Refusals::default(),
-            audit: OnceLock::new(),
-        })
+        Arc::new(Access { member, tokens, passwords, denial_log, audit: OnceLock::new() })
     }
 
     /// Sets the audit log in which all requests are recorded. Called once, before any port accepts

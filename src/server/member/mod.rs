@@ -48,6 +48,7 @@ pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
 use quorate_core::cluster::downgrade::{self, DowngradeError};
 use quorate_core::cluster::membership::{MemberRecord, Version, server_version};
+use quorate_core::etcd_changes::Call;
 use quorate_core::header;
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
@@ -70,7 +71,7 @@ use crate::actors::transport::Transports;
 use crate::actors::watch::WatchHub;
 use crate::runtime::damage::EngineFailure;
 use crate::runtime::exit::Exit;
-use crate::state::shared::{PublishedState, Shared};
+use crate::state::shared::{PublishedState, Refused, Shared};
 
 /// The limits and settings that apply to client requests.
 #[derive(Clone, Copy, Debug)]
@@ -289,6 +290,16 @@ impl Member {
         let answers = join_all(asking.collect::<Vec<_>>()).await;
         let ids = others.iter().map(|member| MemberId(member.id));
         downgrade::check_members(&ids.zip(answers).collect::<Vec<_>>())
+    }
+
+    /// See [`Shared::note_refusal`].
+    pub fn note_refusal(&self, call: Call, refused: Refused, is_routine: bool) {
+        self.shared.note_refusal(call, refused, is_routine);
+    }
+
+    /// See [`Shared::refusals`].
+    pub fn refusals(&self) -> Vec<quorate_proto::quoratepb::Refusal> {
+        self.shared.refusals()
     }
 
     pub async fn raft_status(&self) -> Result<RaftStatus, RequestError> {

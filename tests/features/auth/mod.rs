@@ -9,7 +9,7 @@ mod access;
 mod advisories;
 mod burst;
 mod call;
-mod cluster;
+pub mod cluster;
 mod etcdctl;
 mod jwt;
 mod tokens;

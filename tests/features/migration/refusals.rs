@@ -4,11 +4,16 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
+use quorate_proto::etcdserverpb as pb;
+use quorate_proto::etcdserverpb::request_op::Request as Op;
 use serde_json::json;
 
 use super::doctor::doctor;
 use super::{ROOT, ctl, enable_auth, etcd, flowed, must, start};
+use crate::features::auth::cluster::session;
 use crate::kit::rig;
+use crate::kit::rig::cluster::Cluster;
+use crate::kit::server::op;
 
 const OPEN_LIST: &str = "--member-list-without-login";
 
@@ -91,5 +96,58 @@ fn a_stranger_does_not_make_a_new_cluster_unhealthy() {
         let log = cluster.members[0].log_text();
         let line = log.lines().find(|line| line.contains("Patroni/3.0.2")).expect("a line");
         assert!(line.contains("\"info\""), "{line}");
+    });
+}
+
+/// A put with `prev_kv` by a user who may not read, and a grant of an inverted range.
+async fn ask_what_only_etcd_applies(cluster: &Cluster, node: usize) -> [bool; 2] {
+    let put = pb::PutRequest { key: "w".into(), prev_kv: true, ..Default::default() };
+    let mut app = session(cluster, node, "app").await;
+    let txn = pb::TxnRequest { success: vec![op::any(Op::RequestPut(put))], ..Default::default() };
+    let txn = app.ask(txn);
+    let is_put = app.api.kv.txn(txn).await.is_ok();
+    let grant = format!("{ROOT} role grant-permission app read z a");
+    [is_put, ctl(&cluster.client_ports()[node..=node], &grant, "").status.success()]
+}
+
+#[test]
+fn writes_that_only_etcd_applies_are_not_proposed_and_those_of_etcd_are_named() {
+    needs::require!(Slow);
+    let Some(etcd) = etcd("3.4") else { return };
+    rig::run(async {
+        let mut cluster = start(Some(&etcd), 3, &[]).await;
+        let ports = cluster.client_ports();
+        for line in ["user add app:app-secret", "role add app", "role grant-permission app write w"]
+        {
+            must(&ports, line);
+        }
+        must(&ports, "user grant-role app app");
+        enable_auth(&ports[..1]);
+        cluster.terminate(0).await;
+        cluster.members[0].binary = None;
+        cluster.members[0].args.push("--hold-cluster-version".to_owned());
+        cluster.run(0);
+        let read_at = |node: usize, key: &str| {
+            launcher::wait_for("a read", || {
+                let output = ctl(&ports[node..=node], &format!("{ROOT} get {key}"), "");
+                output.status.success().then_some(output.stdout).ok_or("refused".to_owned())
+            })
+        };
+        read_at(0, "w");
+
+        assert_eq!(ask_what_only_etcd_applies(&cluster, 0).await, [false; 2]);
+        must(&ports[..1], &format!("{ROOT} put k v"));
+        assert_eq!([read_at(1, "w"), read_at(1, "k")], [&b""[..], b"k\nv\n"]);
+
+        assert_eq!(ask_what_only_etcd_applies(&cluster, 1).await, [true; 2]);
+        read_at(0, "w");
+        let text = flowed(&ctl(&ports, &format!("{ROOT} doctor"), ""));
+        for wanted in [
+            r#"refused Txn from a client of another member, user "app""#,
+            r#"refused RoleGrantPermission from a client of another member, user "root""#,
+            "Writes that only etcd applies",
+        ] {
+            assert!(text.contains(wanted), "{wanted}: {text}");
+        }
     });
 }

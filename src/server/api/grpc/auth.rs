@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use quorate_core::auth::access::AccessRequest;
+use quorate_core::auth::is_empty_grant;
 use quorate_core::command::Command;
 use quorate_core::validate;
 use quorate_proto::etcdserverpb as pb;
@@ -217,6 +218,12 @@ impl pb::auth_server::Auth for Auth {
                 // only root may see.
                 self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
                 return Err(status::revoke_first());
+            }
+            // A member of an older etcd would apply such a grant. Its auth revision would then be
+            // ahead, and it would drop the writes that this member acknowledges.
+            if is_empty_grant(&grant) {
+                self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
+                return Err(status::invalid_auth_mgmt());
             }
             self.propose(&principal, Command::AuthRoleGrantPermission(grant)).await
         };

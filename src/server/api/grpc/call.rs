@@ -68,6 +68,11 @@ impl<'c> RequestContext<'c> {
         Caller { credentials: self.credentials(), remote: remote(self.extensions), agent }
     }
 
+    /// Returns the start of the header `user-agent`, for a stream to keep.
+    pub fn kept_agent(self) -> Option<Box<[u8]>> {
+        self.caller().agent.map(|agent| agent[..agent.len().min(100)].into())
+    }
+
     /// Returns the call's flow: the user and connection that identify it in fair queues.
     pub fn flow(self, principal: &Principal) -> Flow {
         flow_of(principal, self.account().map(Arc::as_ref))
@@ -355,10 +360,19 @@ impl<'c> UnaryCall<'c> {
     /// runs, and waits until the rate limits admit the call.
     async fn authorize(&mut self, request: &dyn AnyRequest) -> Result<Principal, Status> {
         let principal = self.access.let_in(self.credentials, request).await;
-        self.changed = asked_by(self.metrics.method(), request).and_then(|asked| {
+        let asked = asked_by(self.metrics.method(), request);
+        self.changed = asked.and_then(|asked| {
             self.access.changed_call(asked, principal.as_ref().unwrap_or(&Principal::NOBODY))
         });
         let principal = principal?;
+        if let (Some(Call::NestedTxn | Call::TxnPut), Some(asked)) = (self.changed, asked) {
+            let checked = Box::pin(self.access.refuse_if_older_etcd_applies(&principal, asked));
+            if let Err(denial) = checked.await {
+                // As in etcd, an invalid request gets that error instead.
+                request.check(self.access.member.limits().txn_ops_max)?;
+                return Err(denial);
+            }
+        }
         self.used.labels = self.used.labels.with_user(principal.user());
         if let Some(account) = self.origin.account().filter(|_| !principal.is_nobody()) {
             account.note_user(principal.user());

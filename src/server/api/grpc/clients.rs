@@ -129,7 +129,7 @@ impl pb::clients_server::Clients for Clients {
     ) -> Result<Response<pb::ListRefusalsResponse>, Status> {
         let run = |_, _| async {
             let header = self.0.member.current_header();
-            Ok(pb::ListRefusalsResponse { header, refusals: self.0.refusals() })
+            Ok(pb::ListRefusalsResponse { header, refusals: self.0.member.refusals() })
         };
         unary(&self.0, Method::ListRefusals, |_| true, request, run).await
     }

@@ -103,7 +103,7 @@ impl Lease {
             let lease = || format!("id:{id:x}");
             self.0.log_if_denied(status, credentials, Method::LeaseKeepAlive, lease, None);
             let remote = sender.account.as_ref().and_then(|account| account.remote());
-            let caller = Caller { credentials, remote, agent: None };
+            let caller = Caller { credentials, remote, agent: sender.agent.as_deref() };
             self.0.note_failure(Some(Call::KeepAlive), Method::LeaseKeepAlive, status, caller);
         })?;
         // As in etcd, the reply has the revision from before the renewal.
@@ -193,6 +193,7 @@ struct Sender {
     credentials: Credentials<String>,
     account: Option<Arc<Account>>,
     auditor: Option<Auditor>,
+    agent: Option<Box<[u8]>>,
     /// See [`failover::moves_on`].
     moves_on: bool,
 }
@@ -288,6 +289,7 @@ impl Lease {
                 credentials,
                 account: origin.account().cloned(),
                 auditor: Auditor::of(&self.0, origin),
+                agent: origin.kept_agent(),
                 moves_on: failover::moves_on(&self.0.member, origin),
             }),
             labels: labels_of(origin.account(), b""),

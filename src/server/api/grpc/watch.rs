@@ -360,7 +360,7 @@ impl Watch {
         let (call, credentials, trace) = open_session(&access, Method::Watch, origin, false)?;
         let (account, mut watchers) = (origin.account().cloned(), limited::Watchers::of(origin));
         let (remote, auditor) = (remote(request.extensions()), Auditor::of(&access, origin));
-        let stopped = stopped_or_unchanging(&member, origin);
+        let (stopped, agent) = (stopped_or_unchanging(&member, origin), origin.kept_agent());
         let moves_on = failover::moves_on(&member, origin);
         let (fail, failure) = oneshot::channel();
         let end = Box::pin(async move {
@@ -424,7 +424,7 @@ impl Watch {
                         flow =
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         account.iter().for_each(|account| account.note_user(user));
-                        let caller = Caller { credentials, remote, agent: None };
+                        let caller = Caller { credentials, remote, agent: agent.as_deref() };
                         access.note_watch(create, permission.as_ref().err(), caller);
                         match permission {
                             Ok(user) => watchers.admit(&access, &user, create).map(Some),

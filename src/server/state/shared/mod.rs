@@ -15,6 +15,7 @@
 //! | `space_manager` | the start | It is only an address, which writers on nearly every thread need |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
 //! | `reachable`, `progress_ledger`, `same_restore` | peer connections | Handshakes never wait for raft |
+//! | `refusals` | transport, applier | A refusal of an older client wakes no actor |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | A failure must bypass the mailboxes, so that nothing more is acknowledged |
 //!
@@ -31,6 +32,7 @@ mod hold;
 mod pins;
 mod published;
 mod raft_state;
+mod refusals;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -73,6 +75,7 @@ pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
 pub use raft_state::RaftView;
+pub use refusals::{Refused, Source};
 
 /// Returns a random number, which differs between restarts.
 pub fn random() -> u64 {
@@ -91,6 +94,7 @@ pub struct Shared {
     pub space_manager: OnceLock<actix::Recipient<SpaceEvent>>,
     /// The revisions that long reads still need.
     pub pins: Arc<RevisionPins>,
+    refusals: refusals::Refusals,
     /// The members that the peer network can reach.
     pub reachable: Arc<Liveness>,
     /// The raft log positions that peers have reported, to detect a peer that later loses data.
@@ -168,6 +172,7 @@ impl Shared {
             disk: DiskState::default(),
             space_manager: OnceLock::new(),
             pins: Arc::default(),
+            refusals: Default::default(),
             reachable: Arc::default(),
             progress_ledger: Mutex::default(),
             lineage: Lineage::default(),
