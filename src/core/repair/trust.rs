@@ -142,7 +142,7 @@ pub enum Distrust {
     )]
     Reverted,
     #[error(
-        "the two members disagree about a rollback; stop all, and run `quorate utl accept-rollback` with the same --from and --force-new-cluster-bump-amount={amount} on each",
+        "the two members disagree about a rollback; start the other members. If that does not help, stop all, compare all copies anew with `quorate utl accept-rollback DIR`, and name the newest on each member with --from and --force-new-cluster-bump-amount={amount}, which gives up the writes that it lacks",
         amount = ADVISED_AMOUNT
     )]
     OtherRollback,
