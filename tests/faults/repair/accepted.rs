@@ -94,6 +94,28 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
     });
 }
 
+/// The refusal advises a forced start as the last resort.
+#[test]
+fn an_old_log_under_a_newer_lineage_file_can_be_forced() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = put_back().await;
+        faults::keep_copy(&cluster.members[B]);
+        accept(&cluster, B, B).unwrap();
+        let file = cluster.members[B].data.join("member/lineage");
+        let lineage = std::fs::read(&file).unwrap();
+        faults::roll_back(&cluster.members[B]);
+        std::fs::write(&file, lineage).unwrap();
+        cluster.members[B].args.push("--force-new-cluster".to_owned());
+        for _start in ["forced", "plain"] {
+            cluster.run(B);
+            assert!(has(&cluster, B, &format!("before-{B}")).await);
+            cluster.kill(B);
+            cluster.members[B].args.retain(|flag| flag != "--force-new-cluster");
+        }
+    });
+}
+
 #[test]
 fn only_the_named_copy_raises_the_revision_and_a_forgotten_one_follows() {
     needs::require!(Slow);

@@ -266,19 +266,6 @@ fn an_old_log_does_not_vote_under_a_newer_lineage_file() {
     });
 }
 
-/// The refusal advises this as the last resort.
-#[test]
-fn an_old_log_under_a_newer_lineage_file_can_be_forced() {
-    operate_three(async |operator: &Operator| {
-        let images = put_back(operator).await;
-        operator.accept(B).await;
-        let saved = operator.directory(B).lineage_file().read().unwrap();
-        operator.put_back(B, &images[B]);
-        operator.directory(B).lineage_file().write(&saved).unwrap();
-        operator.override_verdict(B, 1).await;
-    });
-}
-
 #[test]
 fn a_forgotten_copy_is_no_donor_for_the_accepted_one() {
     operate_three(async |operator: &Operator| {
