@@ -7,6 +7,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from etcd3gw.client import Etcd3Client
+from etcd3gw.lock import Lock
 
 from application import LEASE_SECONDS, PASSWORD, USER, run, say
 
@@ -17,15 +18,30 @@ def report(events: Iterable[Mapping[str, Any]]) -> None:
     say("lost watch it has ended")
 
 
+def log_in(client: Etcd3Client) -> None:
+    """The library has no login, so its users put a token into its session."""
+    login = {"name": USER, "password": PASSWORD}
+    answer = client.post(client.get_url("/auth/authenticate"), json=login)
+    client.session.headers["Authorization"] = answer["token"]
+
+
+def renew(client: Etcd3Client, lock: Lock) -> None:
+    """Follows the advice of docs/operations/migration.md for a token that is no longer valid."""
+    try:
+        lock.refresh()
+    except Exception:
+        if not USER:
+            raise
+        log_in(client)
+        lock.refresh()
+
+
 def main() -> None:
     name = sys.argv[1]
     host, port = urlsplit(sys.argv[2]).netloc.split(":")
     client = Etcd3Client(host, int(port))
     if USER:
-        # The library has no login, so its users put a token into its session.
-        login = {"name": USER, "password": PASSWORD}
-        answer = client.post(client.get_url("/auth/authenticate"), json=login)
-        client.session.headers["Authorization"] = answer["token"]
+        log_in(client)
     lock = client.lock(name, ttl=LEASE_SECONDS)
     if not lock.acquire():
         sys.exit("the lock is taken")
@@ -34,7 +50,7 @@ def main() -> None:
     say("holds watch")
     threading.Thread(target=report, args=(events,), daemon=True).start()
     key = f"{name}/key"
-    run(lambda: client.put(key, "value"), lambda: client.get(key), lock.refresh)
+    run(lambda: client.put(key, "value"), lambda: client.get(key), lambda: renew(client, lock))
 
 
 if __name__ == "__main__":
