@@ -39,7 +39,7 @@ pub const CHANGES: &[Change] = &[
         id: MEMBER_LIST,
         since: GUARDED,
         what: "The member list needs a login.",
-        hits: "Patroni 3.0.2 and 4.0.4 at their next start (not 4.1.6), and `endpoint ... --cluster` of etcdctl 3.4.23 and 3.5.18",
+        hits: "Patroni 3.0.2, 4.0.4 and 4.1.0 at their next start (not 4.1.6), and `endpoint ... --cluster` of etcdctl 3.4.23 and 3.5.18",
         scope: Scope::Auth,
         decision: Follows {
             cure: "Upgrade the client, or start all members with `--member-list-without-login`.",

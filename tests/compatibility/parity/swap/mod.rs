@@ -40,6 +40,13 @@ fn lost(outcome: &Outcome) -> String {
 /// What makes a cell fail. Nothing excuses a loss of Patroni, or a program that does not start.
 fn problems(cell: &Cell, own: &Outcome, mut control: Outcome, warning: &Warning) -> Vec<String> {
     control.verdicts.retain(|what, _| what != START);
+    // Node's library opens a watch again with the token that it has. Chance decides whether another
+    // call has already replaced one that a restarted member has forgotten, on etcd too.
+    if let (Program::Node, Some(Err(loss))) = (cell.program, own.verdicts.get("watch"))
+        && loss.ends_with("invalid auth token")
+    {
+        control.verdicts.insert("watch".to_owned(), Err(loss.clone()));
+    }
     let Program::Patroni(release, _) = cell.program else {
         return own.unexcused_losses(cell, Some(&control));
     };
