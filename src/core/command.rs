@@ -31,13 +31,23 @@ pub struct LoggedCommand {
     pub command: Command,
 }
 
+/// prost tells its limit on nesting only by the text, which then names each of the levels.
+fn explained(error: &DecodeError) -> String {
+    let text = error.to_string();
+    if text.ends_with("recursion limit reached") {
+        let levels = crate::txn_outline::NESTED_MAX;
+        format!(
+            "it nests more than {levels} transactions, which only etcd can apply. Start etcd on this directory"
+        )
+    } else {
+        text
+    }
+}
+
 /// Why a log entry cannot be understood.
 #[derive(thiserror::Error, Debug)]
 pub enum CommandError {
-    #[error(
-        "log entry does not decode as a request: {0}. If it is a transaction that etcd has accepted with more than 49 \
-         levels, start etcd on this directory"
-    )]
+    #[error("log entry does not decode as a request: {}", explained(.0))]
     Malformed(#[from] DecodeError),
     /// Every release of etcd panics on such an entry, because skipping it would diverge from the
     /// other members.
@@ -406,6 +416,17 @@ mod tests {
 
     fn put(key: &'static str) -> Command {
         Command::Put(pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() })
+    }
+
+    #[test]
+    fn a_transaction_that_only_etcd_can_decode_names_the_way_out() {
+        let nested = |txn, _| {
+            let request = Some(pb::request_op::Request::RequestTxn(txn));
+            pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() }
+        };
+        let txn = (0..60).fold(pb::TxnRequest::default(), nested);
+        let error = LoggedCommand::decode(LoggedCommand::new(1, Command::Txn(txn)).encode());
+        assert!(error.unwrap_err().to_string().ends_with("Start etcd on this directory"));
     }
 
     #[test]
