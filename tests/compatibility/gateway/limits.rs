@@ -102,8 +102,8 @@ async fn nesting_is_refused_before_it_is_too_deep_for_anyone() {
                 Ok(_) => assert_eq!(accepted, depth, "both ways agree on what is too deep"),
                 Err((code, text)) => {
                     assert_ne!(accepted, depth, "{text}");
-                    assert_eq!(code, Code::Internal, "{depth}: {text}");
-                    assert!(text.contains("recursion"), "{text}");
+                    assert_eq!(code, Code::InvalidArgument, "{depth}: {text}");
+                    assert!(text.contains("nests more than 49 levels"), "{text}");
                 }
             }
         }

@@ -61,7 +61,9 @@ fn mask(value: &mut Value) {
         Value::Object(fields) => {
             for (name, value) in fields {
                 match value {
-                    Value::String(_) if OWN.contains(&name.as_str()) => *value = json!("its own"),
+                    Value::String(_) | Value::Number(_) if OWN.contains(&name.as_str()) => {
+                        *value = json!("its own")
+                    }
                     Value::Array(_) if name == "members" => *value = json!("its own"),
                     // Leases are in the order of their remaining time.
                     Value::Array(leases) if name == "leases" => {
@@ -124,7 +126,8 @@ async fn ask(member: &Member, protocol: Protocol, who: &str, path: &str, body: &
     } else if protocol == Protocol::Json {
         call.by_json(member).await
     } else {
-        tokio::time::timeout(TIMEOUT, call.by_grpc(member.channel())).await.expect("an answer")
+        let answer = tokio::time::timeout(TIMEOUT, call.by_grpc(member.channel())).await;
+        answer.unwrap_or_else(|_| panic!("{who} {path} {body}: no answer of {:?}", member.kind))
     };
     mask(&mut answer);
     answer
