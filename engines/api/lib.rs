@@ -273,9 +273,26 @@ pub trait Engine: Send + Sync + 'static {
         self.reclaim()
     }
 
+    /// Returns what a [`shrink`](Engine::shrink) would do, or `None` if the engine has none. This
+    /// is cheap enough to call for each commit.
+    fn in_place(&self) -> Option<InPlace> {
+        None
+    }
+
+    /// Like [`reclaim`](Engine::reclaim), but within the engine's files, so it needs only a few MiB
+    /// of free disk space. With `is_alone`, the caller must be the engine's only user, and the
+    /// engine may free more.
+    ///
+    /// # Errors
+    /// The errors of `reclaim`. `Unusable` if [`Engine::in_place`] returns `None`.
+    fn shrink(&self, _is_alone: bool) -> Result<Reclaimed, EngineError> {
+        Err(EngineError::Unusable(format!("engine {} cannot shrink in place", self.name())))
+    }
+
     /// Cancels a running [`reclaim`](Engine::reclaim), because the engine is about to be closed or
     /// replaced. The reclaim soon returns `Cancelled`, unless it is almost complete. Later reclaims
     /// are not affected. An engine whose reclaim is always short need not implement this method.
+    /// All of this holds for a [`shrink`](Engine::shrink) too.
     fn cancel_reclaim(&self) {}
 
     // Checksums. An engine that wraps another engine must forward the calls below.
@@ -371,6 +388,22 @@ pub struct ValueFile {
     /// The bytes outside this file that new rows can certainly use. Space that deletes have left
     /// within used pages does not count.
     pub other_free_bytes: u64,
+}
+
+/// The result of [`Engine::in_place`].
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+#[non_exhaustive]
+pub struct InPlace {
+    /// About the least that a shrink returns to the file system while the engine is in use.
+    pub free_bytes: u64,
+    /// Whether a shrink leaves nothing of deleted values in the files, as a reclaim does.
+    pub erases: bool,
+}
+
+impl InPlace {
+    pub fn new(free_bytes: u64, erases: bool) -> Self {
+        InPlace { free_bytes, erases }
+    }
 }
 
 /// The result of [`Engine::compression`].
@@ -478,7 +511,7 @@ pub enum EngineError {
     /// The file holds data that the engine never wrote.
     #[error("corrupt storage at {at}: {what}")]
     Corrupt { at: String, what: String },
-    /// [`Engine::cancel_reclaim`] was called; nothing has changed.
+    /// [`Engine::cancel_reclaim`] was called; no row has changed.
     #[error("giving space back was cancelled")]
     Cancelled,
     /// An earlier commit failed, so the state of the file is unknown.

@@ -37,6 +37,7 @@ mod disk;
 pub mod format;
 mod opening;
 mod reclaim;
+mod shrink;
 mod space;
 mod store;
 mod tree;
@@ -49,8 +50,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
-    Reclaimed, Survives, View,
+    About, Batch, Durability, Engine, EngineError, InPlace, OptionKind, OptionSpec, Options,
+    Reclaim, Reclaimed, Survives, View,
 };
 use engine_shared::files::{create_dir, failed, parent, remove_if_there};
 use engine_shared::poison::Poison;
@@ -285,6 +286,15 @@ impl Engine for Bbolt {
 
     fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(ALONE)
+    }
+
+    fn in_place(&self) -> Option<InPlace> {
+        let store = &self.snapshot().store;
+        Some(InPlace::new(store.size().saturating_sub(store.size_in_use()), true))
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
     }
 
     fn cancel_reclaim(&self) {

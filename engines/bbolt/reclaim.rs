@@ -46,7 +46,7 @@ impl Bbolt {
 
     /// Fails if the file has a bucket that the engine does not know, because the copy would lose
     /// it.
-    fn refuse_foreign_buckets(&self) -> Result<(), EngineError> {
+    pub(crate) fn refuse_foreign_buckets(&self) -> Result<(), EngineError> {
         let newest = self.snapshot();
         let mut foreign = None;
         let root = Root::Page(newest.version.root);

@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use engine_shared::shrink::Vacated;
 use rustc_hash::FxHashMap;
 
 /// Runs of free pages.
@@ -18,6 +19,8 @@ struct FreeExtents {
     /// (length, first page)
     by_length: BTreeSet<(u64, u64)>,
     pages: u64,
+    /// Set during a shrink.
+    vacated: Option<Vacated>,
 }
 
 impl FreeExtents {
@@ -59,12 +62,18 @@ impl FreeExtents {
     }
 
     /// Allocates `length` consecutive pages. A single page is the lowest free one, so that the end
-    /// of the file becomes free. Several pages come from the shortest run that is long enough.
+    /// of the file becomes free. Several pages come from the shortest run that is long enough, but
+    /// during a shrink from its frontier, if they fit there.
     fn take(&mut self, length: u64) -> Option<u64> {
+        let is_allowed = |(start, _): &(u64, u64)| self.vacated.is_none_or(|it| it.allows(*start));
+        let run = |(start, long): (&u64, &u64)| (*start, *long);
         let (start, long) = if length == 1 {
-            self.by_start.first_key_value().map(|(start, long)| (*start, *long))?
+            self.by_start.iter().map(run).find(is_allowed)?
         } else {
-            self.by_length.range((length, 0)..).next().map(|(long, start)| (*start, *long))?
+            let near = self.vacated.and_then(|it| self.by_start.range(..=it.frontier).next_back());
+            let fitting = self.by_length.range((length, 0)..).map(|(long, start)| (*start, *long));
+            let near = near.map(run).filter(|(_, long)| *long >= length);
+            near.into_iter().chain(fitting).find(is_allowed)?
         };
         self.remove(start, long);
         if long > length {
@@ -133,6 +142,9 @@ impl PageAllocator {
             self.pages += length;
             id
         });
+        if let Some(vacated) = &mut self.free.vacated {
+            vacated.note(id..id + length);
+        }
         self.born.insert(id, version);
         id
     }
@@ -185,6 +197,57 @@ impl PageAllocator {
 
     pub(crate) fn pages_unused(&self) -> u64 {
         self.free.pages + self.pending_pages
+    }
+
+    /// Begins a shrink behind the meta pages, or ends it.
+    pub(crate) fn set_shrinking(&mut self, is_shrinking: bool) {
+        self.free.vacated = is_shrinking.then(|| Vacated::at(2));
+    }
+
+    pub(crate) fn is_shrinking(&self) -> bool {
+        self.free.vacated.is_some()
+    }
+
+    pub(crate) fn vacated(&self) -> Vacated {
+        self.free.vacated.expect("a shrink is running")
+    }
+
+    pub(crate) fn vacate_to(&mut self, end: u64) {
+        self.free.vacated = Some(Vacated { end, ..self.vacated() });
+    }
+
+    /// Returns a function that finds the first page in use from a page on, or else the high-water
+    /// mark.
+    pub(crate) fn used_pages(&self) -> impl Fn(u64) -> u64 {
+        let pending = BTreeMap::from_iter(self.pending.values().flatten().copied());
+        move |mut id| loop {
+            let end = |runs: &BTreeMap<u64, u64>| {
+                runs.range(..=id).next_back().map_or(0, |(start, length)| start + length)
+            };
+            match end(&self.free.by_start).max(end(&pending)) {
+                end if end > id => id = end,
+                _ => return id,
+            }
+        }
+    }
+
+    /// Returns the first run of free pages from `from` on.
+    pub(crate) fn next_free(&self, from: u64) -> Option<Range<u64>> {
+        let runs = self.free.by_start.range(..from).next_back().into_iter();
+        let mut runs = runs.chain(self.free.by_start.range(from..));
+        let (start, length) = runs.find(|(start, length)| *start + *length > from)?;
+        Some(from.max(*start)..start + length)
+    }
+
+    /// Lowers the high-water mark past the free pages at the end, and returns it.
+    pub(crate) fn drop_free_end(&mut self) -> u64 {
+        if let Some((&start, &length)) = self.free.by_start.last_key_value()
+            && start + length == self.pages
+        {
+            self.free.remove(start, length);
+            self.pages = start;
+        }
+        self.pages
     }
 }
 

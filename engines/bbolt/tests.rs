@@ -369,6 +369,11 @@ fn power_loss_keeps_what_was_durable(sync_freelist: bool) {
             engine.reclaim().unwrap();
             durable.push((recorder.recorded(), n));
         }
+        if n == 90 {
+            let Reclaimed { before, after } = engine.shrink(false).unwrap();
+            assert!(after < before, "{before} bytes have not shrunk");
+            durable.push((recorder.recorded(), n));
+        }
     }
     let record = std::mem::take(&mut *recorder.record.lock());
     assert!(durable.len() > 15 && record.len() > 150, "{} {}", durable.len(), record.len());
@@ -715,6 +720,34 @@ fn one_damaged_meta_page_is_one_commit_lost() {
         // Transactions 0 and 1 belong to the empty file, so the fifth commit is in page 0.
         let n = check_numbered(&open(dir.path()), "a damaged meta page");
         assert_eq!(n, expected, "page {page}");
+    }
+}
+
+#[test]
+fn both_meta_pages_outlive_a_shrink_of_random_trees() {
+    let (mut rng, dir) = (Rng::new(seed()), tempfile::tempdir().unwrap());
+    let mut rows = [BTreeMap::new(), BTreeMap::new()];
+    let tables = [Table::Key, Table::Lease];
+    for round in 0..8 {
+        let engine = open_small(dir.path(), round % 2 == 0);
+        for (table, rows) in tables.into_iter().zip(&mut rows) {
+            for _ in 0..4 {
+                engine.commit(&random_batch(&mut rng, rows, table), Durability::Buffered).unwrap();
+            }
+        }
+        let after = engine.shrink(false).unwrap().after;
+        let CheckStats { pages, unused, .. } = engine.check().unwrap();
+        assert!(unused <= 16 + pages / 20, "round {round}: {unused} of {pages} pages are free");
+        let file = fs::read(dir.path().join(DATA)).unwrap();
+        assert!(file.len() as u64 >= after);
+        for page in [0, 1] {
+            let (mut torn, copy) = (file.clone(), tempfile::tempdir().unwrap());
+            torn[page * PAGE_BYTES..][..PAGE_BYTES].fill(0);
+            fs::write(copy.path().join(DATA), torn).unwrap();
+            let other = open(copy.path());
+            other.check().unwrap();
+            assert_rows(&*other.view().unwrap(), &rows[1], &format!("round {round}, meta {page}"));
+        }
     }
 }
 

@@ -256,6 +256,14 @@ impl Engine for Checked {
         self.verify_and(|| self.inner.reclaim_alone())
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        self.inner.in_place()
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.verify_and(|| self.inner.shrink(is_alone))
+    }
+
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
         self.inner.cancel_reclaim();

@@ -247,6 +247,18 @@ impl Engine for Compressed {
         self.rewrite_and(0, || self.inner.reclaim_alone())
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        let mut in_place = self.inner.in_place()?;
+        // The dictionaries stay, with their pieces of deleted values.
+        in_place.erases &= self.compression().is_none();
+        Some(in_place)
+    }
+
+    /// Leaves the values in their stored forms, because a rewrite needs room.
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.inner.shrink(is_alone)
+    }
+
     fn cancel_reclaim(&self) {
         self.reclaiming.cancel();
         self.inner.cancel_reclaim();

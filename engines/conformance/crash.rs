@@ -5,9 +5,10 @@
 //! The checker therefore needs only the batch number that it finds in the engine.
 
 use std::io::{BufRead, BufReader, Write, stdout};
-use std::ops::Range;
+use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::Duration;
@@ -15,6 +16,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use engine_api::{About, Batch, Durability, Engine, Survives, Table};
 use engine_powerloss::mark;
+use engine_shared::reclaim::BETWEEN_SLICES;
 
 use crate::Rng;
 use crate::cases::{Rows, all_rows, revision_key};
@@ -24,6 +26,8 @@ use crate::spawn::spawning;
 const ROUNDS: u64 = 15;
 const DIR: &str = "ENGINE_CRASH_DIR";
 const RECLAIMS: &str = "ENGINE_CRASH_RECLAIMS";
+/// If this is set, the writer shrinks the engine after its batches.
+pub(crate) const SHRINKS: &str = "ENGINE_CRASH_SHRINKS";
 const BATCHES: &str = "ENGINE_CRASH_BATCHES";
 
 /// The writer's messages, each followed by a batch number: the last batch found on opening, the
@@ -31,6 +35,8 @@ const BATCHES: &str = "ENGINE_CRASH_BATCHES";
 pub(crate) const OPEN: &str = "open";
 pub(crate) const BEGUN: &str = "begun";
 pub(crate) const KEPT: &str = "kept";
+/// The message before a shrink, with the last batch.
+pub(crate) const SHRINK: &str = "shrink";
 
 /// Returns the batches whose rows still exist after batch `n`. The rows of older batches have been
 /// deleted.
@@ -120,8 +126,8 @@ pub fn writer<E: Engine>(open: impl Fn(&Path) -> E) {
         eprintln!("this test is a process that another test starts");
         return;
     };
-    let engine = open(&dir);
-    let first = check(&engine, "at the writer's start") + 1;
+    let engine = Arc::new(open(&dir));
+    let first = check(&*engine, "at the writer's start") + 1;
     mark(format!("{OPEN} {}", first - 1).as_bytes());
     let end = number(BATCHES).map_or(u64::MAX, |batches| first + batches);
     let done = AtomicBool::new(false);
@@ -134,19 +140,49 @@ pub fn writer<E: Engine>(open: impl Fn(&Path) -> E) {
                 engine.reclaim().unwrap();
             }
         });
-        for n in first..end {
-            mark(format!("{BEGUN} {n}").as_bytes());
-            engine.commit(&batch(n), durability(n)).unwrap();
-            if outlives(engine.about(), n, Survives::PowerLoss) {
-                mark(format!("{KEPT} {n}").as_bytes());
-            }
-            if outlives(engine.about(), n, Survives::Kill) {
-                let mut out = stdout().lock();
-                writeln!(out, "\n{KEPT} {n}").and_then(|()| out.flush()).unwrap();
-            }
-        }
+        (first..end).for_each(|n| commit(&*engine, n));
         done.store(true, Ordering::Relaxed);
     });
+    if number(SHRINKS).is_some() {
+        shrink(&engine, end);
+    }
+}
+
+fn commit(engine: &impl Engine, n: u64) {
+    mark(format!("{BEGUN} {n}").as_bytes());
+    engine.commit(&batch(n), durability(n)).unwrap();
+    if outlives(engine.about(), n, Survives::PowerLoss) {
+        mark(format!("{KEPT} {n}").as_bytes());
+    }
+    if outlives(engine.about(), n, Survives::Kill) {
+        let mut out = stdout().lock();
+        writeln!(out, "\n{KEPT} {n}").and_then(|()| out.flush()).unwrap();
+    }
+}
+
+/// Shrinks beside commits from batch `next` on, views and a scrub, and then once more alone.
+fn shrink<E: Engine>(engine: &Arc<E>, mut next: u64) {
+    mark(format!("{SHRINK} {}", next - 1).as_bytes());
+    let (done, committer, mut rng) = (AtomicBool::new(false), engine.clone(), Rng::new(next));
+    BETWEEN_SLICES.set(Some(Box::new(move || {
+        if rng.one_in(3) {
+            commit(&*committer, next);
+            next += 1;
+        }
+    })));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !done.load(Ordering::Relaxed) {
+                check(&**engine, "during a shrink");
+                engine.scrub(&mut |_| ControlFlow::Continue(())).unwrap();
+            }
+        });
+        let shrunk = engine.shrink(false);
+        done.store(true, Ordering::Relaxed);
+        shrunk.unwrap();
+    });
+    BETWEEN_SLICES.set(None);
+    engine.shrink(true).unwrap();
 }
 
 /// Returns a command that runs the test `crash_writer` of `module` on `dir`. The writer commits

@@ -104,6 +104,15 @@ impl<E: Engine> Engine for Failing<E> {
         self.inner.reclaim_alone()
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        self.inner.in_place()
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.check()?;
+        self.inner.shrink(is_alone)
+    }
+
     fn cancel_reclaim(&self) {
         self.inner.cancel_reclaim();
     }

@@ -101,6 +101,10 @@ macro_rules! suite {
         $crate::suite!(@case $open, buffered_before_durable_survives_reopening $(#[$skip])?);
         $crate::suite!(@slow $open, random_operations_with_reopening $(#[$skip])?);
         $crate::suite!(@case $open, reclaimed_state_survives_reopening $(#[$skip])?);
+        $crate::suite!(@slow $open, shrink_comes_close_to_a_copy $(#[$skip])?);
+        $crate::suite!(@slow $open, commits_go_on_during_a_shrink $(#[$skip])?);
+        $crate::suite!(@slow $open, shrink_waits_for_a_view_and_can_be_cancelled $(#[$skip])?);
+        $crate::suite!(@case $open, shrink_erases_if_it_says_so $(#[$skip])?);
 
         $crate::suite!(@crash $open, $(#[$skip])?);
     };
@@ -124,6 +128,18 @@ macro_rules! suite {
                 return;
             }
             $crate::power_loss::power_loss_keeps_what_was_durable(
+                module_path!(),
+                $crate::undisturbed($open),
+            );
+        }
+
+        #[test]
+        $(#[$skip])?
+        fn power_loss_during_a_shrink_loses_nothing() {
+            if $crate::skips_slow_cases() {
+                return;
+            }
+            $crate::power_loss::power_loss_during_a_shrink_loses_nothing(
                 module_path!(),
                 $crate::undisturbed($open),
             );

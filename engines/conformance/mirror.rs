@@ -110,6 +110,15 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         reclaimed(self.first.reclaim_alone(), self.second.reclaim_alone())
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        self.first.in_place()
+    }
+
+    /// Shrinks only the first engine, because a shrink changes no row.
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.first.shrink(is_alone)
+    }
+
     fn cancel_reclaim(&self) {
         self.first.cancel_reclaim();
         self.second.cancel_reclaim();

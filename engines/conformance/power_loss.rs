@@ -8,7 +8,7 @@
 
 use std::io::Read;
 use std::path::Path;
-use std::process::Stdio;
+use std::process::{Command, Stdio};
 use std::thread;
 
 use engine_api::{Durability, Engine};
@@ -16,7 +16,7 @@ use engine_powerloss::{Log, Metadata, trace};
 use tempfile::TempDir;
 
 use crate::Rng;
-use crate::crash::{BEGUN, KEPT, OPEN, batch, check, writer_command};
+use crate::crash::{BEGUN, KEPT, OPEN, SHRINK, SHRINKS, batch, check, writer_command};
 use crate::seeds::{crash_rounds, each_seed};
 use crate::spawn::spawning;
 
@@ -109,10 +109,41 @@ fn lose_repeatedly<E: Engine>(seed: u64, module: &str, open: &impl Fn(&Path) -> 
     assert!(kept >= rounds / 4, "only {kept} of {rounds} losses came after a durable commit");
 }
 
+/// Traces a shrink, and cuts the power before and after its syncs. With enough
+/// `ENGINE_CRASH_ROUNDS`, it takes each of them.
+pub fn power_loss_during_a_shrink_loses_nothing<E: Engine>(
+    module: &str,
+    open: impl Fn(&Path) -> E,
+) {
+    if open(temp_dir().path()).in_place().is_none() {
+        return;
+    }
+    each_seed([1], |seed| {
+        let (disk, mut rng) = (temp_dir(), Rng::new(seed));
+        let mut command = writer_command(module, disk.path(), Some(50 + rng.below(40)), 0);
+        command.env(SHRINKS, "1");
+        let log = run(seed, command, disk.path());
+        let began = log.marks().find(|(_, mark)| number_in(mark, SHRINK).is_some()).unwrap().0;
+        let syncs = log.syncs().filter(|at| *at > began);
+        let cuts = Vec::from_iter(syncs.flat_map(|at| [at, (at + 1).min(*log.cuts().end())]));
+        assert!(cuts.len() > 40, "seed {seed}: the shrink has synced {} times", cuts.len() / 2);
+        let stride = (cuts.len() / crash_rounds(ROUNDS / 2) as usize) | 1;
+        for &cut in cuts.iter().rev().step_by(stride) {
+            let (loss, image) = (Loss { log: &log, cut, seed: rng.next_u64() }, temp_dir());
+            let _evidence = Evidence(loss);
+            loss.build(image.path());
+            examine(loss, 0, image.path(), &open, &format!("seed {seed}, cut at {cut}"));
+        }
+    });
+}
+
 /// Runs the writer once.
 fn live(seed: u64, rng: &mut Rng, module: &str, disk: &Path) -> Log {
     let (batches, reclaims) = (5 + rng.below(40), rng.below(4));
-    let mut command = writer_command(module, disk, Some(batches), reclaims);
+    run(seed, writer_command(module, disk, Some(batches), reclaims), disk)
+}
+
+fn run(seed: u64, mut command: Command, disk: &Path) -> Log {
     command.stdout(Stdio::null()).stderr(Stdio::piped());
     let mut traced =
         spawning(|| trace(command, disk)).unwrap_or_else(|error| panic!("seed {seed}: {error}"));

@@ -9,6 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, ThreadId};
 
+use engine_shared::extents::ExtentRewriter;
 use engine_shared::write_back::WriteBack;
 use parking_lot::Mutex;
 use redb::backends::FileBackend;
@@ -37,6 +38,10 @@ pub(crate) struct DiskState {
     write_buffer: WriteBuffer,
     writers: Mutex<Writers>,
     pub(crate) sums: BlockSums,
+    /// Set on a file system that copies on write, since redb scatters its pages.
+    rewriter: Option<Mutex<ExtentRewriter>>,
+    /// Set while one commit may overwrite more pages than the disk has room for.
+    is_moving_all: AtomicBool,
     /// Set once the engine serves from this file, whose flushes then favour low latency. A
     /// reclaim's copy favours throughput, so that it finishes in time.
     in_use: AtomicBool,
@@ -51,10 +56,12 @@ pub(crate) struct DiskState {
 impl DiskState {
     fn new(write_back: WriteBack) -> Self {
         DiskState {
+            rewriter: ExtentRewriter::of(write_back.file()).map(Mutex::new),
             write_back,
             write_buffer: WriteBuffer::default(),
             writers: Mutex::new(Writers::All),
             sums: BlockSums::default(),
+            is_moving_all: AtomicBool::new(false),
             in_use: AtomicBool::new(false),
             retired: AtomicBool::new(false),
             abandoned: AtomicBool::new(false),
@@ -80,6 +87,38 @@ impl DiskState {
         let result = transaction();
         self.allow(Writers::Nobody);
         result
+    }
+
+    /// Runs `work`, which may overwrite more pages in one commit than the disk has room for.
+    pub(crate) fn overwriting<T>(&self, work: impl FnOnce() -> T) -> io::Result<T> {
+        let Some(rewriter) = &self.rewriter else { return Ok(work()) };
+        rewriter.lock().rewrite_all(self.write_back.file())?;
+        self.is_moving_all.store(true, Ordering::Relaxed);
+        let result = work();
+        self.is_moving_all.store(false, Ordering::Relaxed);
+        rewriter.lock().rewrite_all(self.write_back.file())?;
+        Ok(result)
+    }
+
+    /// Releases the old blocks around the written `bytes`, if that is due.
+    fn release_extents(&self, bytes: Range<u64>) -> io::Result<()> {
+        let is_moving_all = self.is_moving_all.load(Ordering::Relaxed);
+        // A file that is being loaded overwrites little.
+        let is_overwritten = is_moving_all || self.in_use.load(Ordering::Relaxed);
+        let Some(rewriter) = self.rewriter.as_ref().filter(|_| is_overwritten) else {
+            return Ok(());
+        };
+        let mut rewriter = rewriter.lock();
+        if rewriter.wrote(bytes) {
+            self.write_buffer.flush(&self.write_back)?;
+            // An ordinary commit has waited for its room beforehand.
+            if !rewriter.end_round(self.write_back.file())? && is_moving_all {
+                let why = "the file system keeps the blocks that were overwritten; delete its \
+                           snapshots of these files, or make room on the disk";
+                return Err(io::Error::new(io::ErrorKind::StorageFull, why));
+            }
+        }
+        Ok(())
     }
 
     fn check_writer(&self) -> io::Result<()> {
@@ -217,7 +256,7 @@ impl StorageBackend for Disk {
         self.state.sums.write(offset, data, write)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Write { offset, data: data.to_vec() });
-        Ok(())
+        self.state.release_extents(offset..offset + data.len() as u64)
     }
 
     fn close(&self) -> Result<(), io::Error> {

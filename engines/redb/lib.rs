@@ -29,6 +29,7 @@ mod disk;
 mod meta_table;
 mod parts;
 mod reclaim;
+mod shrink;
 mod store;
 mod usage;
 mod values;
@@ -41,8 +42,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
-    Reclaimed, Survives, View,
+    About, Batch, Durability, Engine, EngineError, InPlace, OptionKind, OptionSpec, Options,
+    Reclaim, Reclaimed, Survives, View,
 };
 use engine_shared::compression::COMPRESSION;
 use engine_shared::files::{
@@ -163,6 +164,22 @@ impl Redb {
         Arc::clone(&self.shared.read().store)
     }
 
+    /// Commits for the holder of the writer's lock, which guards `changes`.
+    fn commit_as(
+        &self,
+        changes: &mut Changes,
+        batch: &Batch,
+        durability: Durability,
+    ) -> Result<(), EngineError> {
+        self.poison.check()?;
+        self.store().commit(batch, durability).map_err(|error| self.poison.stop(error))?;
+        changes.note(batch);
+        let outdated = self.shared.write().snapshot.take();
+        // Closing a read transaction takes redb's own locks, so do it after releasing `shared`.
+        drop(outdated);
+        Ok(())
+    }
+
     fn snapshot(&self) -> Result<Arc<Snapshot>, EngineError> {
         if let Some(snapshot) = &self.shared.read().snapshot {
             return Ok(Arc::clone(snapshot));
@@ -201,11 +218,7 @@ impl Engine for Redb {
             return Ok(());
         }
         let store = self.store();
-        store.commit(batch, durability).map_err(|error| self.poison.stop(error))?;
-        changes.note(batch);
-        let outdated = self.shared.write().snapshot.take();
-        // Closing a read transaction takes redb's own locks, so do it after releasing `shared`.
-        drop(outdated);
+        self.commit_as(&mut changes, batch, durability)?;
         drop(changes);
         // Start writeback early. Otherwise the next durable commit has to sync everything that has
         // spilled, and a slow commit stalls the applier.
@@ -244,6 +257,16 @@ impl Engine for Redb {
 
     fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(ALONE)
+    }
+
+    fn in_place(&self) -> Option<InPlace> {
+        let store = self.store();
+        let free_bytes = store.values().file.length().saturating_sub(store.values().value_bytes());
+        Some(InPlace::new(free_bytes, false))
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
     }
 
     fn cancel_reclaim(&self) {

@@ -14,10 +14,11 @@ use engine_shared::file_id::FileId;
 use engine_shared::files::private_file;
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
 use redb::{
-    CommitError, Database, DatabaseError, ReadOnlyTable, ReadTransaction, ReadableDatabase,
-    ReadableTable, StorageError, TableDefinition, TableError, TransactionError, WriteTransaction,
+    CommitError, CompactionError, Database, DatabaseError, ReadOnlyTable, ReadTransaction,
+    ReadableDatabase, ReadableTable, StorageError, TableDefinition, TableError, TransactionError,
+    WriteTransaction,
 };
 
 use crate::disk::{Disk, DiskState, Writers};
@@ -107,7 +108,8 @@ impl DbPath {
 
 /// An open file. Snapshots keep it open beyond the [`Store`].
 struct Inner {
-    database: Database,
+    /// Only [`Store::compact`] locks it for writing.
+    database: RwLock<Database>,
     disk: Arc<DiskState>,
     values: Values,
     place: DbPath,
@@ -217,7 +219,7 @@ impl Store {
         disk.allow(Writers::Nobody);
         Ok(Store {
             file_id,
-            inner: Arc::new(Inner { database, disk, values, place }),
+            inner: Arc::new(Inner { database: RwLock::new(database), disk, values, place }),
             usage: Mutex::new(usage),
             repaired: repaired.load(Ordering::Acquire),
         })
@@ -301,9 +303,26 @@ impl Store {
         Ok(())
     }
 
+    /// Shrinks redb's file. All commits must be durable.
+    ///
+    /// # Errors
+    /// `Unusable` if a snapshot is open, or as [`Store::commit`].
+    pub(crate) fn compact(&self) -> Result<(), EngineError> {
+        let place = &self.inner.place;
+        let compact = || self.disk().as_writer(|| self.inner.database.write().compact());
+        let compacted = self.disk().overwriting(compact);
+        let compacted = compacted.map_err(|error| place.storage("shrink", error.into()))?;
+        compacted.map_err(|error| match error {
+            CompactionError::Storage(error) => place.storage("shrink", error),
+            other => EngineError::Unusable(format!("shrink {}: {other}", place.path().display())),
+        })?;
+        // redb's own commits have not recorded the free pages.
+        self.commit(&Batch::default(), Durability::Durable)
+    }
+
     fn begin(&self, durability: Durability) -> Result<WriteTransaction, EngineError> {
-        let mut write =
-            self.inner.database.begin_write().map_err(|error| self.inner.place.begin(error))?;
+        let write = self.inner.database.read().begin_write();
+        let mut write = write.map_err(|error| self.inner.place.begin(error))?;
         match durability {
             Durability::Buffered => write
                 .set_durability(redb::Durability::None)
@@ -363,7 +382,7 @@ impl Store {
     pub(crate) fn snapshot(&self) -> Result<Snapshot, EngineError> {
         let inner = Arc::clone(&self.inner);
         let _hold = inner.values.hold();
-        let read = inner.database.begin_read().map_err(|error| inner.place.begin(error))?;
+        let read = inner.database.read().begin_read().map_err(|error| inner.place.begin(error))?;
         Ok(Snapshot { tables: Default::default(), parts: Default::default(), read, _hold, inner })
     }
 }
@@ -436,6 +455,31 @@ impl Snapshot {
             return Ok(stored.into());
         };
         parts::join(later, key, stored).map(Cow::Owned).map_err(|error| self.failed(error))
+    }
+
+    /// Returns where the value of `key` lies in the value file, if it does.
+    pub(crate) fn offset(&self, table: Table, key: &[u8]) -> Result<Option<u64>, EngineError> {
+        let Some(rows) = self.rows(table)? else { return Ok(None) };
+        let stored = rows.get(key).map_err(|error| self.failed(error))?;
+        Ok(stored.and_then(|stored| Some(Pointer::decode(stored.value())?.offset)))
+    }
+
+    /// Visits the keys from `from` on, each with its [`offset`](Self::offset).
+    pub(crate) fn scan_offsets(
+        &self,
+        table: Table,
+        from: Bound<&[u8]>,
+        visit: &mut impl FnMut(&[u8], Option<u64>) -> ControlFlow<()>,
+    ) -> Result<(), EngineError> {
+        let Some(rows) = self.rows(table)? else { return Ok(()) };
+        let failed = |error| self.failed(error);
+        for row in rows.range::<&[u8]>((from, Bound::Unbounded)).map_err(failed)? {
+            let (key, stored) = row.map_err(failed)?;
+            if visit(key.value(), Pointer::decode(stored.value()).map(|it| it.offset)).is_break() {
+                break;
+            }
+        }
+        Ok(())
     }
 
     fn failed(&self, error: StorageError) -> EngineError {

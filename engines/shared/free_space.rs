@@ -1,6 +1,8 @@
 //! Measures what this process can write to a file system.
 
+use std::fs;
 use std::io;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::sync::LazyLock;
 
@@ -9,6 +11,13 @@ use rustix::io::Errno;
 
 /// The magic number of ext2, ext3 and ext4.
 const EXT_MAGIC: u64 = 0xef53;
+const OVERLAY_MAGIC: u64 = 0x794c_7630;
+const XFS_MAGIC: u64 = 0x5846_5342;
+/// The magic numbers of btrfs, ZFS and bcachefs.
+const COPY_ON_WRITE_MAGICS: [u64; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
+/// The directory with all files of a member, and how far below it the files lie that grow large.
+const MEMBER: &str = "member";
+const MEMBER_DEPTH: usize = 3;
 /// ext4 withholds 2 % of its blocks even from root, but at most this many.
 const WITHHELD_BLOCKS_MAX: u64 = 4096;
 
@@ -31,19 +40,56 @@ pub struct FileSystem {
     pub size_bytes: u64,
     /// `None` if there is no limit, as on btrfs.
     pub free_inodes: Option<u64>,
+    /// Whether overwriting a part of a file takes new blocks.
+    pub is_copy_on_write: bool,
 }
 
 impl FileSystem {
     /// Measures the file system that holds `path`.
     pub fn of(path: &Path) -> io::Result<Self> {
-        Ok(rustix::fs::statfs(path)?.into())
+        let found = rustix::fs::statfs(path)?;
+        let mut disk = FileSystem::from(found);
+        // An overlay does not tell which file system lies below it.
+        if [XFS_MAGIC, OVERLAY_MAGIC].contains(&(found.f_type as u64)) && !disk.is_copy_on_write {
+            // XFS sets blocks aside behind the end of a growing file, up to as many as the file
+            // has. It takes them back before it lets any write fail.
+            let dir = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
+            let member = dir.ancestors().take(MEMBER_DEPTH).find(|dir| dir.ends_with(MEMBER));
+            let (dir, depth) = member.map_or((dir, 1), |member| (member, MEMBER_DEPTH));
+            disk.free_bytes += bytes_beyond_ends(dir, path.metadata()?.dev(), depth);
+        }
+        Ok(disk)
     }
+}
+
+/// Makes the file system of `path` commit. One that copies on write shows freed blocks only then,
+/// and after a failure half a minute later.
+pub fn show_freed_blocks(path: &Path) {
+    let _ = fs::File::open(path).map(rustix::fs::syncfs);
+}
+
+/// Sums the blocks that lie beyond the ends of the files on `device`, down to `depth` below `dir`.
+fn bytes_beyond_ends(dir: &Path, device: u64, depth: usize) -> u64 {
+    let bytes = |entry: fs::DirEntry| match fs::metadata(entry.path()) {
+        Ok(found) if found.is_dir() && depth > 1 => {
+            bytes_beyond_ends(&entry.path(), device, depth - 1)
+        }
+        Ok(found) if found.is_file() && found.dev() == device => {
+            (found.blocks() * 512).saturating_sub(found.len().next_multiple_of(found.blksize()))
+        }
+        _ => 0,
+    };
+    fs::read_dir(dir).into_iter().flatten().flatten().map(bytes).sum()
 }
 
 impl From<StatFs> for FileSystem {
     fn from(found: StatFs) -> Self {
         let bytes = |blocks: u64| blocks.saturating_mul(found.f_frsize as u64);
-        let free = match found.f_type as u64 == EXT_MAGIC && *IS_ROOT {
+        let kind = found.f_type as u64;
+        // An overlay has the figures of the file system below it. Of those, btrfs withholds blocks
+        // from root too, and only btrfs counts no inodes.
+        let may_be_ext = kind == EXT_MAGIC || (kind == OVERLAY_MAGIC && found.f_files > 0);
+        let free = match may_be_ext && *IS_ROOT {
             true => blocks_for_root(found.f_blocks, found.f_bfree, found.f_bavail),
             false => found.f_bavail,
         };
@@ -51,6 +97,8 @@ impl From<StatFs> for FileSystem {
             free_bytes: bytes(free),
             size_bytes: bytes(found.f_blocks),
             free_inodes: (found.f_files > 0).then_some(found.f_ffree),
+            is_copy_on_write: COPY_ON_WRITE_MAGICS.contains(&kind)
+                || (kind == OVERLAY_MAGIC && !may_be_ext),
         }
     }
 }

@@ -4,6 +4,8 @@
 //! - [`files`] locks directories, restricts their permissions, and syncs them.
 //! - [`file_id`] detects that an open file was deleted or replaced.
 //! - [`reclaim`] defragments an engine by copying its rows to a new file, while commits continue.
+//! - [`shrink`] defragments an engine within its files, if the disk has no room for a copy.
+//! - [`extents`] keeps scattered overwrites from filling a file system that copies on write.
 //! - [`refresh`] makes a scrub (an integrity scan) read from the disk, not from the page cache.
 //! - [`mapping`] releases the mapped pages of a file, so that they can be refreshed.
 //! - [`replace`] preserves the owner, mode and symlinks of a file that is replaced.
@@ -22,6 +24,7 @@ compile_error!(
 
 pub mod compression;
 pub mod deferred_delete;
+pub mod extents;
 pub mod file_id;
 pub mod files;
 pub mod free_space;
@@ -32,6 +35,7 @@ pub mod reclaim;
 pub mod refresh;
 pub mod replace;
 pub mod scope;
+pub mod shrink;
 pub mod sigbus;
 pub mod write_back;
 

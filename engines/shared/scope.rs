@@ -150,6 +150,14 @@ impl Engine for Scoped<Arc<dyn Engine>> {
         self.call(|engine| engine.reclaim_alone())
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        self.call(|engine| engine.in_place())
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.call(|engine| engine.shrink(is_alone))
+    }
+
     fn cancel_reclaim(&self) {
         self.call(|engine| engine.cancel_reclaim());
     }

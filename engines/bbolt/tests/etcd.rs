@@ -207,6 +207,9 @@ fn turn_about(sync_freelist: bool) {
     }
     engine.check().unwrap();
     let expected = expected_status(&engine);
+    assert_eq!(status_of_copy(&data_dir, temp.path()), expected);
+    let shrunk = engine.shrink(false).unwrap();
+    assert!(shrunk.after < shrunk.before * 3 / 4, "{shrunk:?}");
     drop(engine);
     assert_eq!(status(&data_dir), expected);
 
@@ -223,6 +226,11 @@ fn turn_about(sync_freelist: bool) {
     let engine = open(&data_dir, sync_freelist);
     engine.check().unwrap();
     assert_eq!(expected_status(&engine), status_of_copy(&data_dir, temp.path()));
+    let mut batch = Batch::default();
+    batch.put(Table::Meta, "filler", vec![0; 2 << 20]);
+    engine.commit(&batch, Durability::Durable).unwrap();
+    batch.delete(Table::Meta, "filler");
+    engine.commit(&batch, Durability::Durable).unwrap();
     let reclaimed = engine.reclaim().unwrap();
     assert!(reclaimed.after < reclaimed.before * 3 / 4, "{reclaimed:?}");
     let expected = expected_status(&engine);

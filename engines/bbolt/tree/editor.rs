@@ -12,6 +12,7 @@
 //! ```
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 
 use bytes::Bytes;
 use engine_api::EngineError;
@@ -54,6 +55,9 @@ pub(crate) enum Kind {
     Ascending,
     /// Any other bucket.
     Any,
+    /// Any bucket during a shrink. Changed leaves are merged with their changed neighbours, and
+    /// pages are filled completely, so that their number cannot grow.
+    Repacked,
 }
 
 /// Changes the trees of one version.
@@ -256,7 +260,8 @@ impl Editor<'_> {
             return Ok(None);
         }
         self.replace(id, &page);
-        let shrunk = self.settle(&mut slots)?;
+        let is_packed = self.kind == Kind::Repacked && pack(&mut slots);
+        let shrunk = self.settle(&mut slots)? || is_packed;
         if depth == 0 && slots.len() == 1 {
             // A root with a single child is replaced by that child.
             match slots.pop() {
@@ -265,6 +270,54 @@ impl Editor<'_> {
             }
         }
         Ok(Some(self.branch(slots, shrunk)))
+    }
+
+    /// Copies the pages in `ids` that lie on the paths from `root` to the ascending `keys`, with
+    /// their ancestors. Returns the new root, or `None` if no page has moved.
+    pub(crate) fn relocate(
+        &mut self,
+        root: u64,
+        keys: &[Bytes],
+        ids: &Range<u64>,
+    ) -> Result<Option<u64>, EngineError> {
+        self.relocate_under(root, keys, ids, EVERYTHING, 0)
+    }
+
+    fn relocate_under(
+        &mut self,
+        id: u64,
+        mut keys: &[Bytes],
+        ids: &Range<u64>,
+        bounds: Bounds<'_>,
+        depth: usize,
+    ) -> Result<Option<u64>, EngineError> {
+        let page = self.tree.open(id, bounds, depth)?;
+        let mut moves = ids.contains(&id);
+        if page.is_leaf() {
+            if !moves {
+                return Ok(None);
+            }
+            let rows = (0..page.count()).map(|at| self.row(id, &page, at));
+            let rows: Vec<Row> = rows.collect::<Result<_, _>>()?;
+            self.replace(id, &page);
+            return Ok(Some(self.place_leaf(&rows)));
+        }
+        let mut children = Vec::from_iter((0..page.count()).map(|at| shared_child(&page, at)));
+        for (at, child) in children.iter_mut().enumerate() {
+            let bounds = child_bounds(&page, at, bounds);
+            let here = keys.partition_point(|key| bounds.1.is_none_or(|next| &key[..] < next));
+            let mine;
+            (mine, keys) = keys.split_at(here);
+            if !mine.is_empty()
+                && let Some(new) = self.relocate_under(child.id, mine, ids, bounds, depth + 1)?
+            {
+                (child.id, moves) = (new, true);
+            }
+        }
+        Ok(moves.then(|| {
+            self.replace(id, &page);
+            self.place_branch(&children)
+        }))
     }
 
     /// Builds a branch from children that `settle` has already rebalanced.
@@ -435,6 +488,7 @@ impl Editor<'_> {
         match self.kind {
             Kind::Ascending => self.page_bytes() / 10 * 9,
             Kind::Buckets | Kind::Any => self.page_bytes() / 2,
+            Kind::Repacked => self.page_bytes(),
         }
     }
 
@@ -499,6 +553,22 @@ impl Node {
     fn nothing() -> Node {
         Node { items: Items::Rows(Vec::new()), shrunk: false }
     }
+}
+
+/// Joins each run of changed leaves into one node. Returns whether there was such a run.
+fn pack(slots: &mut Vec<Slot>) -> bool {
+    let count = slots.len();
+    slots.dedup_by(|right, left| match (left, right) {
+        (
+            Slot::Changed(Node { items: Items::Rows(rows), .. }),
+            Slot::Changed(Node { items: Items::Rows(more), .. }),
+        ) => {
+            rows.append(more);
+            true
+        }
+        _ => false,
+    });
+    slots.len() < count
 }
 
 fn inline(rows: &[Row]) -> Page<Bytes> {

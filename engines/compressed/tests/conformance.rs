@@ -54,6 +54,14 @@ impl Engine for Prefixed<Compressed> {
         self.0.reclaim()
     }
 
+    fn in_place(&self) -> Option<engine_api::InPlace> {
+        self.0.in_place()
+    }
+
+    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.0.shrink(is_alone)
+    }
+
     fn cancel_reclaim(&self) {
         self.0.cancel_reclaim();
     }

@@ -5,6 +5,7 @@ mod files;
 mod random;
 mod reclaim;
 mod rows;
+mod shrink;
 
 use std::collections::BTreeMap;
 use std::fs::{self, Permissions};
@@ -24,7 +25,7 @@ use tempfile::TempDir;
 use crate::Rng;
 use crate::seeds::{each_seed, rounds};
 
-pub use self::{batches::*, files::*, random::*, reclaim::*, rows::*};
+pub use self::{batches::*, files::*, random::*, reclaim::*, rows::*, shrink::*};
 
 use Bound::{Excluded, Included, Unbounded};
 

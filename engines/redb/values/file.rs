@@ -139,6 +139,20 @@ impl ValueFile {
         Ok(())
     }
 
+    /// Durably cuts the file to `length` bytes, if it is longer.
+    pub(super) fn truncate(&self, length: u64) -> Result<(), EngineError> {
+        if self.length.fetch_min(length, Ordering::Release) <= length {
+            return Ok(());
+        }
+        let mut state = self.state.lock();
+        if *state == State::Synced {
+            *state = State::Written;
+        }
+        self.file.set_len(length).map_err(|error| failed("truncate", &self.path, error))?;
+        drop(state);
+        self.sync(WriteBack::flush)
+    }
+
     /// Makes all writes durable. Calls `send` first to start their writeback.
     pub(crate) fn sync(&self, send: impl FnOnce(&WriteBack)) -> Result<(), EngineError> {
         let failed = |error| failed("sync", &self.path, error);

@@ -28,6 +28,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::{Durability, EngineError};
+use engine_shared::shrink::Vacated;
 use parking_lot::{Mutex, MutexGuard};
 use redb::{
     ReadTransaction, ReadableTable, StorageError, TableDefinition, TableError, WriteTransaction,
@@ -62,6 +63,8 @@ pub(crate) struct Values {
     /// The bytes of the sectors that hold live values. It is kept outside `allocator`, which is
     /// locked for a whole commit.
     live_bytes: AtomicU64,
+    /// The length of all live values.
+    value_bytes: AtomicU64,
 }
 
 /// Tracks free space, and space that is waiting to become free.
@@ -74,6 +77,8 @@ struct Allocator {
     durable: usize,
     /// The bytes of all `removals`.
     removed_bytes: u64,
+    /// How many removals have left the queue.
+    freed: u64,
 }
 
 impl Allocator {
@@ -85,6 +90,7 @@ impl Allocator {
                 self.removals.pop_front_if(|(hold, _)| Arc::get_mut(&mut hold.0).is_some())
         {
             self.durable -= 1;
+            self.freed += 1;
             for bytes in removed {
                 self.removed_bytes -= bytes.end - bytes.start;
                 self.space.free(bytes);
@@ -102,7 +108,7 @@ impl Values {
         read: &ReadTransaction,
         place: &DbPath,
     ) -> Result<Self, EngineError> {
-        let space = read_space(read, place)?;
+        let (space, value_bytes) = read_space(read, place)?;
         let file = ValueFile::open(data, number, space.end())?;
         let live_bytes = AtomicU64::new(space.taken());
         let allocator = Mutex::new(Allocator {
@@ -110,8 +116,50 @@ impl Values {
             removals: VecDeque::new(),
             durable: 0,
             removed_bytes: 0,
+            freed: 0,
         });
-        Ok(Values { number, file, hold: Mutex::default(), allocator, live_bytes })
+        let value_bytes = AtomicU64::new(value_bytes);
+        Ok(Values { number, file, hold: Mutex::default(), allocator, live_bytes, value_bytes })
+    }
+
+    pub(crate) fn value_bytes(&self) -> u64 {
+        self.value_bytes.load(Ordering::Relaxed)
+    }
+
+    /// Begins a shrink at the start of the file, or ends it.
+    pub(crate) fn set_shrinking(&self, is_shrinking: bool) {
+        self.allocator.lock().space.vacated = is_shrinking.then(|| Vacated::at(0));
+    }
+
+    /// The offset up to which the running shrink has packed the values.
+    pub(crate) fn frontier(&self) -> u64 {
+        self.allocator.lock().space.vacated.map_or(0, |vacated| vacated.frontier)
+    }
+
+    /// Records that the next commit removes the last values before `end` and behind the frontier.
+    pub(crate) fn vacate_to(&self, end: u64) {
+        if let Some(vacated) = &mut self.allocator.lock().space.vacated {
+            vacated.end = vacated.end.max(end);
+        }
+    }
+
+    /// How many commits have removed values.
+    pub(crate) fn removals(&self) -> u64 {
+        let allocator = self.allocator.lock();
+        allocator.freed + allocator.removals.len() as u64
+    }
+
+    /// Whether the space of the first `removals` can be reused.
+    pub(crate) fn has_freed(&self, removals: u64) -> bool {
+        let mut allocator = self.allocator.lock();
+        allocator.free_unused();
+        allocator.freed >= removals
+    }
+
+    /// Cuts off the free end of the file, which neither the durable state nor a view needs.
+    pub(crate) fn truncate(&self) -> Result<(), EngineError> {
+        let allocator = self.allocator.lock();
+        self.file.truncate(allocator.space.end())
     }
 
     /// `size` and `used` are those of both files, and `used` assumes full pages.
@@ -146,11 +194,12 @@ impl Values {
     }
 }
 
-fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<FreeList, EngineError> {
-    let mut space = FreeList::default();
+/// Returns the free space, and the length of all values.
+fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<(FreeList, u64), EngineError> {
+    let (mut space, mut value_bytes) = (FreeList::default(), 0);
     let places = match read.open_table(PLACES) {
         Ok(places) => places,
-        Err(TableError::TableDoesNotExist(_)) => return Ok(space),
+        Err(TableError::TableDoesNotExist(_)) => return Ok((space, 0)),
         Err(error) => return Err(place.table("read", error)),
     };
     let failed = |error| place.storage("read", error);
@@ -162,8 +211,9 @@ fn read_space(read: &ReadTransaction, place: &DbPath) -> Result<FreeList, Engine
         let bytes = bytes.ok_or_else(|| misplaced(offset, length, place))?;
         space.take_behind(bytes.start.max(space.end())..bytes.end);
         end = offset + length;
+        value_bytes += length;
     }
-    Ok(space)
+    Ok((space, value_bytes))
 }
 
 /// Returns the sectors that the `removed` bytes cover, except for a first or last sector that is
@@ -286,6 +336,9 @@ impl<'e> Edit<'e> {
     /// Queues the space of the removed values for reuse. Call this once the transaction is
     /// committed.
     pub(crate) fn committed(mut self, durability: Durability) {
+        let length = |values: &[Pointer]| values.iter().map(|it| it.length).sum::<u64>();
+        let value_bytes = self.values.value_bytes() + length(&self.added) - length(&self.removed);
+        self.values.value_bytes.store(value_bytes, Ordering::Relaxed);
         if !self.removed.is_empty() {
             let hold = std::mem::take(&mut *self.values.hold.lock());
             let freed: u64 = self.freed.iter().map(|bytes| bytes.end - bytes.start).sum();

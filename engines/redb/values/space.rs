@@ -3,6 +3,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
+use engine_shared::shrink::Vacated;
+
 /// The gaps between values, and the end of the last value. Adjacent gaps are merged, and no gap
 /// touches the end.
 #[derive(Default, Debug)]
@@ -14,6 +16,8 @@ pub(super) struct FreeList {
     /// The length of all gaps.
     gap_bytes: u64,
     end: u64,
+    /// Set during a shrink.
+    pub(super) vacated: Option<Vacated>,
 }
 
 impl FreeList {
@@ -35,15 +39,25 @@ impl FreeList {
     }
 
     /// Allocates `bytes` bytes from the shortest gap that is large enough, or else at the end.
-    /// Returns their offset.
+    /// During a shrink, they come from its frontier if they fit there. Returns their offset.
     pub(super) fn take(&mut self, bytes: u64) -> u64 {
-        let Some(&(_, start)) = self.by_length.range((bytes, 0)..).next() else {
-            self.end += bytes;
-            return self.end - bytes;
-        };
-        let end = self.remove_gap(start);
-        self.add_gap(start + bytes..end);
+        let near = self.vacated.and_then(|it| self.gaps.range(..=it.frontier).next_back());
+        let near = near.filter(|(_, length)| **length >= bytes).map(|(start, _)| *start);
+        let fitting = self.by_length.range((bytes, 0)..).map(|(_, start)| *start);
+        let is_allowed = |start: &u64| self.vacated.is_none_or(|it| it.allows(*start));
+        let start = near.into_iter().chain(fitting).find(is_allowed).unwrap_or(self.end);
+        self.take_at(start..start + bytes);
         start
+    }
+
+    /// Allocates `bytes`, which begin at the start of a gap that holds them, or at the end.
+    fn take_at(&mut self, bytes: Range<u64>) {
+        let end = self.remove_gap(bytes.start);
+        self.add_gap(bytes.end..end);
+        self.end = self.end.max(bytes.end);
+        if let Some(vacated) = &mut self.vacated {
+            vacated.note(bytes);
+        }
     }
 
     /// Extends a run by allocating `more`, if that range is free, to make room for a value of
@@ -53,14 +67,12 @@ impl FreeList {
         if more.is_empty() {
             return true;
         }
-        if more.start == self.end && self.by_length.last().is_none_or(|gap| gap.0 < length) {
-            self.end = more.end;
-            return true;
-        }
-        let fits = self.gaps.get(&more.start).is_some_and(|gap| more.start + gap >= more.end);
+        let fits = match self.gaps.get(&more.start) {
+            Some(gap) => more.start + gap >= more.end,
+            None => more.start == self.end && self.by_length.last().is_none_or(|it| it.0 < length),
+        };
         if fits {
-            let end = self.remove_gap(more.start);
-            self.add_gap(more.end..end);
+            self.take_at(more);
         }
         fits
     }

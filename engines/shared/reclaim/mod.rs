@@ -184,6 +184,13 @@ pub struct DirtyKeys {
     overflowed: bool,
 }
 
+impl DirtyKeys {
+    /// Returns the keys, or `None` if they were too many to track.
+    pub fn into_keys(self) -> Option<Vec<(Table, Bytes)>> {
+        (!self.overflowed).then_some(self.keys)
+    }
+}
+
 impl Changes {
     /// Starts tracking.
     pub fn begin(&mut self) {

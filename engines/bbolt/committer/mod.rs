@@ -17,6 +17,8 @@
 //! continue from the same ID. So each durable commit skips a random number of IDs, and checksums
 //! are stored only for metas that this engine wrote.
 
+mod shrink;
+
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -320,23 +322,31 @@ impl Committer {
     }
 
     fn apply(&mut self, batch: &Batch) -> Result<bool, EngineError> {
-        let number = self.version.number + 1;
-        let mut next = self.version.clone();
-        let mut values = Vec::new();
+        let mut roots = Vec::new();
         for (table, changes) in changes_of(batch) {
             let kind = if table == Table::Key { Kind::Ascending } else { Kind::Any };
-            let slot = &mut next.buckets[table as usize];
-            let old = slot
-                .clone()
-                .unwrap_or_else(|| Bucket { root: Root::Inline(empty(), next.root), sequence: 0 });
-            if let Some(root) = self.editor(number, kind).apply(&old.root, &changes)? {
-                let bucket = Bucket { root, sequence: old.sequence };
-                values.push((
-                    Bytes::from_static(table.name().as_bytes()),
-                    Bytes::from(bucket_value(&bucket)),
-                ));
-                *slot = Some(bucket);
-            }
+            let old = self.bucket(table).root;
+            roots.extend(self.editor(kind).apply(&old, &changes)?.map(|root| (table, root)));
+        }
+        self.set_roots(roots)
+    }
+
+    /// Returns the bucket of `table`, or an empty one if the file has none.
+    fn bucket(&self, table: Table) -> Bucket {
+        let empty = || Bucket { root: Root::Inline(empty(), self.version.root), sequence: 0 };
+        self.version.buckets[table as usize].clone().unwrap_or_else(empty)
+    }
+
+    /// Creates the next version, in which these tables have new roots. Returns false, and does
+    /// nothing, if there are none.
+    fn set_roots(&mut self, roots: Vec<(Table, Root)>) -> Result<bool, EngineError> {
+        let mut next = self.version.clone();
+        let mut values = Vec::new();
+        for (table, root) in roots {
+            let bucket = Bucket { root, sequence: self.bucket(table).sequence };
+            let name = Bytes::from_static(table.name().as_bytes());
+            values.push((name, Bytes::from(bucket_value(&bucket))));
+            next.buckets[table as usize] = Some(bucket);
         }
         if values.is_empty() {
             return Ok(false);
@@ -344,23 +354,24 @@ impl Committer {
         values.sort_unstable();
         let changes: Vec<Change<'_>> =
             values.iter().map(|(key, value)| Change { key, value: Some(value) }).collect();
-        let root = self.editor(number, Kind::Buckets).apply(&Root::Page(next.root), &changes)?;
+        let root = self.editor(Kind::Buckets).apply(&Root::Page(next.root), &changes)?;
         match root {
             Some(Root::Page(root)) => next.root = root,
             _ => unreachable!("a bucket tree that was changed, whose root is never inline"),
         }
-        next.number = number;
+        next.number += 1;
         next.pages = self.space.pages();
         self.version = next;
         Ok(true)
     }
 
-    fn editor(&mut self, version: u64, kind: Kind) -> Editor<'_> {
+    /// Returns an editor for the next version.
+    fn editor(&mut self, kind: Kind) -> Editor<'_> {
         Editor {
             tree: Tree { store: &self.store, pages: self.version.pages },
             space: &mut self.space,
             unwritten: &mut self.unwritten,
-            version,
+            version: self.version.number + 1,
             kind,
         }
     }
@@ -426,7 +437,7 @@ impl Committer {
         if let Some((id, length)) = self.freelist.take() {
             self.space.replace(id, length, version);
         }
-        if !self.settings.sync_freelist {
+        if !self.settings.sync_freelist || self.space.is_shrinking() {
             return None;
         }
         // The next process to open the file has no views, so pending pages are listed as free too.

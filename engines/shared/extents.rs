@@ -1,0 +1,102 @@
+//! Keeps scattered overwrites from filling a file system that copies on write.
+//!
+//! Such a file system frees an extent only when all of it has been overwritten. Scattered writes
+//! therefore keep both their new blocks and the old ones, and a compaction could fill the disk. So
+//! on a nearly full disk, the file is written again with the bytes that it already has, as one
+//! extent for each chunk. From then on, writing a chunk again frees all of its old blocks. A crash
+//! leaves the same content either way.
+
+use std::collections::BTreeSet;
+use std::fs::File;
+use std::io;
+use std::ops::Range;
+use std::os::unix::fs::FileExt;
+
+use crate::free_space::FileSystem;
+
+const CHUNK_BYTES: u64 = 1 << 20;
+/// Rewrites begin below the first of these amounts of free space, and end at the second.
+const BEGIN_BYTES: u64 = 48 << 20;
+const END_BYTES: u64 = 80 << 20;
+/// A rewrite first takes space, and this much has to remain for the WAL and for commits.
+const FREE_BYTES_MIN: u64 = 12 << 20;
+/// The writes after which the disk is measured again.
+const ROUND_BYTES: u64 = 2 << 20;
+
+/// Releases the old blocks of one file. Nothing else may write to that file during a call.
+#[derive(Default, Debug)]
+pub struct ExtentRewriter {
+    /// Whether each extent is one chunk, but for those of this round.
+    is_aligned: bool,
+    /// The numbers of the chunks that this round has written to.
+    chunks: BTreeSet<u64>,
+    /// The bytes of this round.
+    written: u64,
+}
+
+impl ExtentRewriter {
+    /// Returns `None` unless the file system of `file` copies on write.
+    pub fn of(file: &File) -> Option<Self> {
+        measure(file).ok()?.is_copy_on_write.then(Self::default)
+    }
+
+    /// Records a write. Returns whether it is time for [`Self::end_round`].
+    pub fn wrote(&mut self, bytes: Range<u64>) -> bool {
+        self.chunks.extend(bytes.start / CHUNK_BYTES..bytes.end.div_ceil(CHUNK_BYTES));
+        self.written += bytes.end - bytes.start;
+        self.written >= ROUND_BYTES
+    }
+
+    /// Releases the old blocks of the recorded writes, if the disk needs them. Returns false if the
+    /// disk has no room for that, as when a snapshot shares the old blocks.
+    pub fn end_round(&mut self, file: &File) -> io::Result<bool> {
+        let (round, free) = (std::mem::take(self), measure(file)?.free_bytes);
+        if round.is_aligned && free < END_BYTES {
+            self.is_aligned = true;
+            return rewrite(file, round.chunks);
+        }
+        Ok(free >= BEGIN_BYTES || self.rewrite_all(file)?)
+    }
+
+    /// Releases the old blocks of the whole file. Returns as [`Self::end_round`].
+    pub fn rewrite_all(&mut self, file: &File) -> io::Result<bool> {
+        let is_aligned = rewrite(file, 0..file.metadata()?.len().div_ceil(CHUNK_BYTES))?;
+        *self = ExtentRewriter { is_aligned, ..Self::default() };
+        Ok(is_aligned)
+    }
+}
+
+fn measure(file: &File) -> io::Result<FileSystem> {
+    Ok(rustix::fs::fstatfs(file)?.into())
+}
+
+/// Returns how many chunks may be written until the next call. Old blocks become free only with
+/// the file system's own commit.
+fn sync_for_room(file: &File) -> io::Result<u64> {
+    // This also reports the errors of other files. Those of this file show in its own syncs.
+    let _ = rustix::fs::syncfs(file);
+    Ok(measure(file)?.free_bytes.saturating_sub(FREE_BYTES_MIN) / 2 / CHUNK_BYTES)
+}
+
+fn rewrite(file: &File, chunks: impl IntoIterator<Item = u64>) -> io::Result<bool> {
+    let (end, mut buffer) = (file.metadata()?.len(), vec![0; CHUNK_BYTES as usize]);
+    let mut room = 0;
+    for start in chunks.into_iter().map(|it| it * CHUNK_BYTES).filter(|start| *start < end) {
+        if room == 0 {
+            room = sync_for_room(file)?;
+        }
+        if room == 0 {
+            return Ok(false);
+        }
+        let chunk = &mut buffer[..CHUNK_BYTES.min(end - start) as usize];
+        file.read_exact_at(chunk, start)?;
+        // Zeros may be a hole, which has no blocks yet.
+        if chunk.iter().any(|byte| *byte != 0) {
+            file.write_all_at(chunk, start)?;
+            // Chunks that are written back together would become one extent.
+            file.sync_data()?;
+            room -= 1;
+        }
+    }
+    Ok(sync_for_room(file)? > 0)
+}
