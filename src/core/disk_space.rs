@@ -13,6 +13,7 @@ use std::time::Duration;
 use engine_api::{Batch, Op, ValueFile};
 use serde::{Deserialize, Serialize};
 
+use crate::copy_size::Defrag;
 use crate::types::{Index, Uptime};
 
 /// A disk becomes low when its free space falls below this multiple of the reserve.
@@ -32,10 +33,10 @@ pub const NOTICE_INTERVAL: Duration = Duration::from_secs(1);
 const NOTICE_MS: u64 = 5000;
 
 /// What an engine adds to a row, with its checksum.
-const ROW_BYTES: u64 = 32;
+pub(crate) const ROW_BYTES: u64 = 32;
 /// What a tombstone's row has besides the user's key: the revision, and protobuf's framing.
 const TOMBSTONE_BYTES: u64 = 24;
-const PAGE_BYTES: u64 = 4096;
+pub(crate) const PAGE_BYTES: u64 = 4096;
 
 /// Returns the most disk space that new rows take in an engine. Pages may be half empty, and an LSM
 /// tree has each new row in its journal and in a table.
@@ -43,32 +44,9 @@ pub fn engine_bytes(rows: u64, bytes: u64) -> u64 {
     2 * (bytes + rows * ROW_BYTES)
 }
 
-/// Returns the disk space of a row in a defragmented B-tree, whose pages are filled with rows of
-/// its size.
-pub fn packed_row_bytes(bytes: u64) -> u64 {
-    let row = bytes + ROW_BYTES;
-    match (PAGE_BYTES * 9 / 10) / row {
-        0 => row.next_multiple_of(PAGE_BYTES),
-        rows_per_page => PAGE_BYTES.div_ceil(rows_per_page),
-    }
-}
-
-/// Returns the disk space of a row in a new engine that keeps the rows below `paged_bytes_max` in
-/// pages.
-pub fn loaded_row_bytes(bytes: u64, paged_bytes_max: u64) -> u64 {
-    if bytes < paged_bytes_max { packed_row_bytes(bytes) } else { bytes + 2 * ROW_BYTES }
-}
-
 /// Returns the most disk space that the tombstones of `keys` keys take, which have `bytes` in all.
 pub fn tombstone_bytes(keys: u64, bytes: u64) -> u64 {
     engine_bytes(keys, bytes + keys * TOMBSTONE_BYTES)
-}
-
-/// Estimates the disk space of a snapshot of `size` bytes, whose first `received` bytes have used
-/// up `room`. The result exceeds `room` even if the size was too low.
-pub fn snapshot_bytes(room: u64, received: u64, size: u64) -> u64 {
-    let in_proportion = (room as f64 * size as f64 / received.max(1) as f64) as u64;
-    in_proportion.min(room.saturating_add(size)).max(room + room / 20)
 }
 
 /// What this process can still write to a file system, and the size of that, in bytes.
@@ -78,6 +56,8 @@ pub struct Space {
     pub size: u64,
     /// The free inodes, if the file system has a limit for them.
     pub inodes: Option<u64>,
+    /// Whether overwriting a part of a file takes new blocks.
+    pub is_copy_on_write: bool,
 }
 
 impl Space {
@@ -110,6 +90,7 @@ pub struct Usage {
     /// The file system of the WAL, if it is another one.
     pub wal: Option<Space>,
     pub pages: FreePages,
+    pub defrag: Defrag,
     /// The last entry whose writes are in the engine or in the overlay.
     pub index: Index,
     /// The writes that are applied, but not in the engine yet.
@@ -183,37 +164,46 @@ impl Reserve {
         space.free < self.0.saturating_mul(if was_low { ROOMY_RESERVES } else { LOW_RESERVES })
     }
 
-    /// The bytes that can be written before the member is short.
-    pub fn room(self, usage: Usage) -> u64 {
-        self.room_above_margin(usage, false)
+    /// The bytes that can be written before the member is short, if `pages` bytes of the engine's
+    /// free pages count as room.
+    pub fn room(self, usage: Usage, pages: u64) -> u64 {
+        self.room_above_margin(usage, pages, false)
     }
 
     /// Whether the member is short of space. A short member has to regain a margin first, or the
     /// next writes would raise the alarm again.
-    pub fn is_short(self, usage: Usage, was_short: bool) -> bool {
-        self.0 > 0 && self.room_above_margin(usage, was_short) == 0
+    pub fn is_short(self, usage: Usage, pages: u64, was_short: bool) -> bool {
+        self.0 > 0 && self.room_above_margin(usage, pages, was_short) == 0
     }
 
-    fn room_above_margin(self, usage: Usage, has_margin: bool) -> u64 {
+    /// The bytes that a short member has to gain on the disk of its data.
+    pub fn missing(self, usage: Usage, pages: u64) -> u64 {
+        self.needed(usage, pages, true).saturating_sub(usage.data.free + usage.index_file)
+    }
+
+    /// The free space on the disk of its data that a member must not fall to.
+    fn needed(self, usage: Usage, pages: u64, has_margin: bool) -> u64 {
+        let reserve = self.on(usage.data);
+        let margin = if has_margin { reserve / 4 } else { 0 };
+        let for_writes = usage.overlay_bytes + usage.leased + reserve + margin;
+        // The WAL cannot use the engine's free pages.
+        for_writes.saturating_sub(pages).max(reserve / 8 + margin / 4)
+    }
+
+    fn room_above_margin(self, usage: Usage, pages: u64, has_margin: bool) -> u64 {
         let margin = |bytes| if has_margin { bytes } else { 0 };
         let lacks_inodes =
             |space: Space| space.inodes.is_some_and(|free| free < INODES_MIN + margin(INODES_MIN));
         if lacks_inodes(usage.data) || usage.wal.is_some_and(lacks_inodes) {
             return 0;
         }
-        let reserve = self.on(usage.data);
-        let (free, taken) =
-            (usage.data.free + usage.index_file, usage.overlay_bytes + usage.leased);
-        let for_writes =
-            (free + usage.pages.bytes).saturating_sub(taken + reserve + margin(reserve / 4));
-        let for_deletes = (free + usage.pages.for_small_rows())
-            .saturating_sub(taken + reserve / 2 + margin(reserve / 16));
-        // The WAL cannot use the engine's free pages.
-        let for_wal = free.saturating_sub(reserve / 8 + margin(reserve / 16));
         let for_own_wal = usage.wal.map_or(u64::MAX, |wal| {
             wal.free.saturating_sub(self.floor(wal) + margin(self.on(wal) / 4))
         });
-        for_writes.min(for_deletes).min(for_wal).min(for_own_wal)
+        let needed = self.needed(usage, pages, has_margin);
+        let (free, kept) = (usage.data.free + usage.index_file, self.needed(usage, 0, has_margin));
+        let for_data = if free > needed { (free + pages).saturating_sub(kept) } else { 0 };
+        for_data.min(for_own_wal)
     }
 
     /// Returns how much a large delete may write, and whether a small one may use the reserve.
@@ -257,7 +247,7 @@ impl Reserve {
     /// Whether a reserve file fits into `space` without making the member short.
     pub fn has_room_for_file(self, usage: Usage, space: Space) -> bool {
         let margin = self.on(space) / 4;
-        self.room(usage) > self.floor(space) + margin
+        self.room(usage, 0) > self.floor(space) + margin
     }
 
     /// Returns the delay until the next measurement, short enough that the remaining space cannot
@@ -266,7 +256,7 @@ impl Reserve {
         if self.0 == 0 {
             return INTERVAL_MAX;
         }
-        Duration::from_millis(self.room(usage) / FILL_RATE_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
+        Duration::from_millis(self.room(usage, 0) / FILL_RATE_MAX).clamp(INTERVAL_MIN, INTERVAL_MAX)
     }
 }
 
@@ -382,7 +372,7 @@ mod tests {
     const RESERVE: Reserve = Reserve(64 * MIB);
 
     fn disk(size: u64, free: u64) -> Space {
-        Space { free: free * MIB, size: size * MIB, inodes: None }
+        Space { free: free * MIB, size: size * MIB, ..Space::default() }
     }
 
     fn usage(size: u64, free: u64, pages: u64) -> Usage {
@@ -398,37 +388,37 @@ mod tests {
 
     #[test]
     fn a_member_is_short_at_its_reserve_until_it_has_some_room() {
-        assert!(!RESERVE.is_short(usage(1000, 65, 0), false));
-        assert!(RESERVE.is_short(usage(1000, 64, 0), false));
-        assert!(RESERVE.is_short(usage(1000, 80, 0), true));
-        assert!(!RESERVE.is_short(usage(1000, 81, 0), true));
-        assert!(!Reserve(0).is_short(usage(1000, 0, 0), false));
+        assert!(!RESERVE.is_short(usage(1000, 65, 0), 0, false));
+        assert!(RESERVE.is_short(usage(1000, 64, 0), 0, false));
+        assert!(RESERVE.is_short(usage(1000, 80, 0), 0, true));
+        assert!(!RESERVE.is_short(usage(1000, 81, 0), 0, true));
+        assert!(!Reserve(0).is_short(usage(1000, 0, 0), 0, false));
     }
 
     #[test]
-    fn free_pages_replace_the_reserve_but_for_what_cannot_use_them() {
-        assert!(!RESERVE.is_short(usage(1000, 13, 500), true));
-        assert!(RESERVE.is_short(usage(1000, 8, 500), false));
-        let of_values = |free| Usage { pages: for_large_values(500), ..usage(1000, free, 0) };
-        assert!(!RESERVE.is_short(of_values(37), true));
-        assert!(RESERVE.is_short(of_values(32), false));
+    fn pages_that_count_replace_the_reserve_but_for_the_wal() {
+        let is_short =
+            |free, was_short| RESERVE.is_short(usage(1000, free, 0), 500 * MIB, was_short);
+        assert!(!is_short(13, true) && is_short(12, true) && is_short(8, false));
+        let missing = |free, pages| RESERVE.missing(usage(1000, free, 0), pages * MIB) / MIB;
+        assert_eq!([missing(60, 0), missing(60, 15), missing(5, 500)], [20, 5, 7]);
     }
 
     #[test]
     fn the_overlay_leases_inodes_and_a_separate_wal_count() {
         let roomy = usage(1000, 100, 0);
-        assert!(RESERVE.is_short(Usage { overlay_bytes: 40 * MIB, ..roomy }, false));
-        assert!(RESERVE.is_short(Usage { leased: 40 * MIB, ..roomy }, false));
-        assert!(RESERVE.is_short(Usage { wal: Some(disk(1000, 30)), ..roomy }, false));
-        assert!(!RESERVE.is_short(Usage { wal: Some(disk(1000, 40)), ..roomy }, false));
+        assert!(RESERVE.is_short(Usage { overlay_bytes: 40 * MIB, ..roomy }, 0, false));
+        assert!(RESERVE.is_short(Usage { leased: 40 * MIB, ..roomy }, 0, false));
+        assert!(RESERVE.is_short(Usage { wal: Some(disk(1000, 30)), ..roomy }, 0, false));
+        assert!(!RESERVE.is_short(Usage { wal: Some(disk(1000, 40)), ..roomy }, 0, false));
         let inodes = |free| Usage { data: Space { inodes: Some(free), ..roomy.data }, ..roomy };
-        assert!(RESERVE.is_short(inodes(7), false) && RESERVE.is_short(inodes(15), true));
-        assert!(!RESERVE.is_short(inodes(8), false));
+        assert!(RESERVE.is_short(inodes(7), 0, false) && RESERVE.is_short(inodes(15), 0, true));
+        assert!(!RESERVE.is_short(inodes(8), 0, false));
     }
 
     #[test]
     fn the_saved_index_makes_no_member_short() {
-        assert!(!RESERVE.is_short(Usage { index_file: 40 * MIB, ..usage(1000, 30, 0) }, false));
+        assert!(!RESERVE.is_short(Usage { index_file: 40 * MIB, ..usage(1000, 30, 0) }, 0, false));
     }
 
     #[test]
@@ -472,20 +462,9 @@ mod tests {
     }
 
     #[test]
-    fn a_packed_row_takes_its_share_of_a_page_or_whole_pages() {
-        assert_eq!([68, 1500, 2000, 5000].map(packed_row_bytes), [114, 2048, 4096, 8192]);
-    }
-
-    #[test]
-    fn a_snapshot_that_has_filled_the_disk_needs_more_than_there_was() {
-        let needed = |received| snapshot_bytes(100, received, 200);
-        assert_eq!([100, 0, 300].map(needed), [200, 300, 105]);
-    }
-
-    #[test]
     fn a_small_disk_with_little_data_is_low_but_not_short() {
         let small = usage(48, 30, 0);
-        assert!(RESERVE.is_low(small.data, false) && !RESERVE.is_short(small, false));
+        assert!(RESERVE.is_low(small.data, false) && !RESERVE.is_short(small, 0, false));
         let freed = disk(2000, 700);
         assert!(RESERVE.is_low(freed, true) && !RESERVE.is_low(freed, false));
     }

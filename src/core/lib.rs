@@ -16,6 +16,7 @@ pub mod bbolt;
 pub mod cluster;
 pub mod command;
 pub mod compare;
+pub mod copy_size;
 pub mod disk_space;
 pub mod etcd_changes;
 pub mod event;

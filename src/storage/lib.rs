@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::disk::{Disk, LockKind, OpenMode};
 
 pub mod bulk_load;
+pub mod defrag;
 pub mod disk;
 pub mod export;
 pub mod forced_file;

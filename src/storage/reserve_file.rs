@@ -38,7 +38,13 @@ impl ReserveFile {
     }
 
     pub fn remove(&self) -> Result<(), FileError> {
-        free_at_once(&*self.disk, &self.path)
+        free_at_once(&*self.disk, &self.path)?;
+        if let Some(dir) = self.path.parent()
+            && self.disk.space(dir).is_some_and(|space| space.is_copy_on_write)
+        {
+            engine_shared::free_space::show_freed_blocks(dir);
+        }
+        Ok(())
     }
 }
 

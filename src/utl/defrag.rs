@@ -1,13 +1,22 @@
 //! `defrag`: returns the free space in a data directory's engine to the file system.
 
 use std::path::Path;
+use std::sync::Arc;
 
-use engine_api::{Reclaim, Reclaimed};
+use engine_api::{InPlace, Reclaim, Reclaimed};
+use engine_shared::free_space::FileSystem;
 use quorate_ctl::size;
 
 use super::error::UtlError;
-use quorate_storage::offline::backend::LockedEngine;
+use quorate_storage::defrag;
+use quorate_storage::disk::OsDisk;
+use quorate_storage::offline::backend::{LockedEngine, engine_of};
+use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::job::Job;
+use quorate_storage::volumes::{Volume, Volumes};
+
+/// With less free space, the reserve file gives way to the steps of a shrink.
+const STEPS_BYTES: u64 = 16 << 20;
 
 /// Defragments the data directory `dir`, waiting for its lock if a member is using it. Returns the
 /// message to print.
@@ -30,14 +39,48 @@ fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
             opened.name
         ));
     }
-    let reclaimed = opened.engine.reclaim_alone().map_err(|error| opened.failed(error))?;
+    let failed = |error| opened.failed(error);
+    let (engine, disk) = (&*opened.engine, FileSystem::of(&opened.dir).ok());
+    let room = disk.filter(|disk| disk.size_bytes > 0).map(|disk| disk.free_bytes);
+    let estimate = engine.size().and_then(|size| defrag::estimate(engine, size)).map_err(failed)?;
+    let in_place = engine.in_place();
+    let copied = match in_place {
+        Some(_) if !estimate.copy_fits(room) => None,
+        // The estimate may be too low.
+        Some(_) => {
+            Some(engine.reclaim_alone()).filter(|it| !it.as_ref().is_err_and(defrag::lacks_room))
+        }
+        None => Some(engine.reclaim_alone()),
+    };
+    let note = match in_place.filter(|_| copied.is_none()) {
+        Some(InPlace { erases: true, .. }) => ", in place".to_owned(),
+        Some(_) => format!(", in place; {}", defrag::NOT_ERASED),
+        None => String::new(),
+    };
+    let reclaimed = match copied {
+        Some(copied) => copied,
+        None => {
+            if disk.is_some_and(|it| it.is_copy_on_write || it.free_bytes < STEPS_BYTES) {
+                free_reserve(dir)?;
+            }
+            engine.shrink(true)
+        }
+    };
+    let reclaimed = reclaimed.map_err(failed)?;
     let Reclaimed { before, after } = reclaimed;
     // The message starts as etcdutl's does, because scripts wait for that text.
     Ok(format!(
-        "finished defragmenting directory {} (engine {}): {}, {} before",
+        "finished defragmenting directory {} (engine {}): {}, {} before{note}",
         dir.display(),
         opened.name,
         size(after),
         size(before)
     ))
+}
+
+/// Removes the reserve file on the engine's disk. The member makes it again once there is room.
+fn free_reserve(dir: &Path) -> Result<(), OfflineError> {
+    let home = engine_of(dir)?.home(dir);
+    let volumes = Volumes::new(Arc::new(OsDisk), dir, &dir.join("member/wal"), home.as_ref());
+    Ok(volumes.reserve_file(Volume::Data).remove()?)
 }

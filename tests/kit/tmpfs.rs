@@ -40,6 +40,20 @@ impl Tmpfs {
         Tmpfs::mount_image(at, megabytes, "mkfs.xfs", &["-bsize=4096"])
     }
 
+    /// Like [`Tmpfs::mount_ext`], for btrfs.
+    pub fn mount_btrfs(at: &Path, megabytes: u64) -> Option<Self> {
+        Tmpfs::mount_image(at, megabytes, "mkfs.btrfs", &[])
+    }
+
+    /// Mounts an overlay whose upper layer lies in the directory `below`, as a container has.
+    pub fn mount_overlay(at: &Path, below: &Path) -> Option<Self> {
+        let layers = ["lowerdir", "upperdir", "workdir"].map(|name| {
+            std::fs::create_dir(below.join(name)).unwrap();
+            format!("{name}={}", below.join(name).display())
+        });
+        Tmpfs::mount_with(at, &["-t", "overlay", "-o", &layers.join(","), "overlay"])
+    }
+
     fn mount_image(at: &Path, megabytes: u64, mkfs: &'static str, flags: &[&str]) -> Option<Self> {
         if !(Need::Full.is_met() && Need::Program(mkfs).is_met()) {
             return None;

@@ -4,6 +4,9 @@
 //! mostly free. Under steady traffic, compactions free pages that the next writes reuse, and a
 //! defragmentation would gain nothing. So pages count as free only after half an hour without use,
 //! unless NOSPACE is raised.
+//!
+//! A member that is short of disk space does not wait, if its engine shrinks in place: its free
+//! pages are no room until it has returned them.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -17,6 +20,10 @@ pub const FILE_BYTES_MIN: u64 = 256 << 20;
 /// How long past usage of the file is remembered.
 const MEMORY_MS: u64 = 30 * 60_000;
 const PAUSE_MS: u64 = 6 * 3_600_000;
+/// The pause of a short member after a run that has failed.
+const RETRY_MS: u64 = 30_000;
+/// A short member runs again once this much more can be returned.
+const GAIN_BYTES_MIN: u64 = 4 << 20;
 const PAUSE_MAX_MS: u64 = 32 * PAUSE_MS;
 /// The time between the turns of two members. It allows for notifying the peers, and for clock
 /// skew.
@@ -29,9 +36,11 @@ pub struct Sample {
     pub file: u64,
     pub used: u64,
     pub physical_quota: Option<u64>,
-    /// The disk space available for the defragmented copy, or `None` if that is unknown or the
-    /// engine needs no whole copy.
-    pub copy_bytes_max: Option<u64>,
+    /// What a defragmentation would return, or `None` if the disk has no room for it.
+    pub returns: Option<u64>,
+    pub shrinks_in_place: bool,
+    /// The revision of the last compaction.
+    pub compacted: i64,
     pub is_disk_short: bool,
     /// Whether NOSPACE is raised, so that no traffic uses the free pages.
     pub are_writes_refused: bool,
@@ -46,6 +55,10 @@ pub struct AutoDefrag {
     pause_ms: u64,
     /// Whether the last run has gained a tenth of the file.
     has_gained: bool,
+    /// The compaction that preceded the last successful run, and what that has left to return.
+    compacted: i64,
+    left: u64,
+    retry_at: Uptime,
 }
 
 impl AutoDefrag {
@@ -56,6 +69,9 @@ impl AutoDefrag {
             not_before: now,
             pause_ms: PAUSE_MS,
             has_gained: false,
+            compacted: 0,
+            left: 0,
+            retry_at: now,
         }
     }
 
@@ -75,15 +91,41 @@ impl AutoDefrag {
         let is_needed = (is_near_quota || sample.is_disk_short)
             && file.saturating_sub(kept) >= file.div_ceil(4);
         let is_idle = file > FILE_BYTES_MIN && file / 2 > peak;
-        let fits = sample.copy_bytes_max.is_none_or(|max| used <= max);
+        let fits = sample.returns.is_some_and(|bytes| 2 * bytes >= file.saturating_sub(used));
         let is_paused = now < self.not_before && !(are_writes_refused && self.has_gained);
-        (is_needed || is_idle) && fits && !is_paused
+        ((is_needed || is_idle) && fits && !is_paused) || self.ends_shortage(sample)
     }
 
-    /// Records that a defragmentation has finished or failed. `before` and `after` are the file's
-    /// sizes in bytes.
-    pub fn finished(&mut self, now: Uptime, before: u64, after: u64) {
-        self.has_gained = before.saturating_sub(after) >= before / 10;
+    /// Whether a run may end a shortage of disk space.
+    fn ends_shortage(&mut self, sample: Sample) -> bool {
+        let returns = sample.returns.unwrap_or(0);
+        self.left = self.left.min(returns);
+        let gain = returns - self.left;
+        // Deletes that leave each page partly used show in no figure. While writes go on, each
+        // compaction would cause a run, so the gain then has to be known.
+        let is_promising = match sample.are_writes_refused {
+            true => gain >= GAIN_BYTES_MIN || sample.compacted > self.compacted,
+            false => gain >= GAIN_BYTES_MIN.max(sample.file / 10),
+        };
+        sample.is_disk_short
+            && sample.shrinks_in_place
+            && is_promising
+            && sample.now >= self.retry_at
+    }
+
+    /// Records that a defragmentation has ended, with samples from before and after it.
+    pub fn finished(&mut self, before: Sample, after: Sample, has_failed: bool) {
+        let now = after.now;
+        match has_failed {
+            true => self.retry_at = now.plus_ms(RETRY_MS),
+            false => {
+                // A compaction during the run may have freed more.
+                let is_current = before.compacted == after.compacted;
+                self.left = after.returns.filter(|_| is_current).unwrap_or(0);
+                self.compacted = before.compacted;
+            }
+        }
+        self.has_gained = before.file.saturating_sub(after.file) >= before.file / 10;
         self.pause_ms =
             if self.has_gained { PAUSE_MS } else { (2 * self.pause_ms).min(PAUSE_MAX_MS) };
         self.not_before = now.plus_ms(self.pause_ms);
@@ -112,7 +154,8 @@ mod tests {
     }
 
     fn file(mib: u64) -> Sample {
-        Sample { file: mib * MIB, physical_quota: Some(4096 * MIB), ..Sample::default() }
+        let (file, physical_quota) = (mib * MIB, Some(4096 * MIB));
+        Sample { file, physical_quota, returns: Some(file), ..Sample::default() }
     }
 
     /// Kubernetes compacts every five minutes.
@@ -145,20 +188,43 @@ mod tests {
 
     #[test]
     fn under_the_alarm_space_is_freed_at_once_if_the_copy_fits() {
-        let short = Sample {
+        let short = Sample { is_disk_short: true, are_writes_refused: true, ..file(100) };
+        assert_eq!(due(1, short, |_| 20), [0]);
+        assert_eq!(due(1, Sample { returns: None, ..short }, |_| 20), [0; 0]);
+    }
+
+    #[test]
+    fn a_short_member_shrinks_once_after_each_compaction_and_retries_after_a_failure() {
+        let full = Sample {
+            used: 100 * MIB,
+            returns: Some(0),
+            shrinks_in_place: true,
             is_disk_short: true,
             are_writes_refused: true,
-            copy_bytes_max: Some(20 * MIB),
             ..file(100)
         };
-        assert_eq!(due(2, short, |at| [21, 20][at as usize]), [1]);
+        let mut rule = AutoDefrag::new(Uptime(0));
+        let compacted = Sample { compacted: 7, ..full };
+        assert!(!rule.is_due(full) && rule.is_due(compacted));
+        rule.finished(compacted, compacted, true);
+        assert!(
+            !rule.is_due(compacted) && rule.is_due(Sample { now: Uptime(RETRY_MS), ..compacted })
+        );
+
+        let mut rule = AutoDefrag::new(Uptime(0));
+        let left = |mib| Sample { returns: Some(mib * MIB), ..compacted };
+        rule.finished(compacted, left(5), false);
+        assert!(!rule.is_due(left(8)) && rule.is_due(left(9)));
+        let writing = |mib| Sample { are_writes_refused: false, compacted: 8, ..left(mib) };
+        assert!(!rule.is_due(writing(14)) && rule.is_due(writing(15)));
+        assert!(!rule.is_due(Sample { is_disk_short: false, ..writing(15) }));
     }
 
     #[test]
     fn it_pauses_for_six_hours_and_longer_after_a_small_gain() {
         let mut rule = AutoDefrag::new(Uptime(0));
         for (after, hours) in [(10, 6), (95, 12), (100, 24), (10, 6)] {
-            rule.finished(Uptime(0), 100, after);
+            rule.finished(file(100), file(after), false);
             let at = |ms| Sample { now: Uptime(ms), is_disk_short: true, ..file(100) };
             let refusing = Sample { are_writes_refused: true, ..at(0) };
             assert_eq!(rule.is_due(refusing), after == 10, "the pause under the alarm");

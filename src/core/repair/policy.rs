@@ -6,6 +6,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::DamageKind;
+use crate::copy_size::copy_bytes;
 use crate::types::{MemberId, Term};
 
 /// What a healthy peer can offer as a donor.
@@ -121,11 +122,6 @@ pub fn donors(need: Need, is_voter: bool, peers: &[Peer]) -> Result<Vec<(usize, 
         _ if any(Health::Unknown) => Err(Obstacle::Unreachable),
         _ => Err(Obstacle::Unsupported),
     }
-}
-
-/// The disk space for a copy of `live_bytes`, with the padding of its pages.
-pub fn copy_bytes(live_bytes: u64) -> u64 {
-    live_bytes.saturating_add(live_bytes / 4).saturating_add(8 << 20)
 }
 
 /// The disk space for a repair: the new engine, the donor's file if that has to be `converted`, and

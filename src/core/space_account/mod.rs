@@ -7,13 +7,16 @@
 //! A *copy* is a file that can be made again: the saved index, a defragmented engine or a snapshot.
 //! It never makes the member short, because its claim is revoked before the disk is full.
 
+mod pages;
+
 use std::collections::{BTreeMap, VecDeque};
 
 use quorate_proto::etcdserverpb::AlarmType::Nospace;
 
+use self::pages::PageCredit;
 use crate::alarm::Alarms;
 use crate::cluster::membership::Membership;
-use crate::disk_space::{DeleteRoom, Peer, Reserve, Usage, Verdict};
+use crate::disk_space::{DeleteRoom, Peer, Reserve, Space, Usage, Verdict};
 use crate::quota::{Quota, Recovery, Sizes};
 use crate::types::{Index, MemberId, Uptime};
 
@@ -90,6 +93,10 @@ pub struct Grant {
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Judgement {
     pub is_short: bool,
+    /// The bytes that can be written before the member is short, if the disk is measured.
+    pub room: Option<u64>,
+    /// The bytes that a short member has to gain on the disk of its data.
+    pub missing: u64,
     pub verdict: Verdict,
     /// Whether this member has to propose its alarm.
     pub raises: bool,
@@ -102,6 +109,8 @@ pub struct Judgement {
     pub copy_room: Option<u64>,
     /// The largest snapshot that may be received.
     pub snapshot_room: Option<u64>,
+    /// Below this much free space, a snapshot that is being sent must not keep the files growing.
+    pub stream_floor: u64,
     pub drops: Drops,
     /// The claims whose writers have to stop.
     pub revoked: Vec<u64>,
@@ -124,12 +133,24 @@ pub struct SpaceAccount {
     last_claim: u64,
     /// The disk space of recent large writes, with the index of each, oldest first.
     spent: VecDeque<(Index, u64)>,
+    pages: PageCredit,
     is_short: bool,
     verdict: Verdict,
     /// Whether this member has asked for its alarm since it last looked for an alarm to lift.
     has_raised: bool,
     /// `None` until the member serves.
     lifting: Option<Lifting>,
+}
+
+/// What a measurement means for this member alone.
+#[derive(Default)]
+struct Shortage {
+    is_short: bool,
+    /// Whether it has used half of its reserve.
+    is_half_spent: bool,
+    room: Option<u64>,
+    missing: u64,
+    drops: Drops,
 }
 
 struct Lifting {
@@ -147,6 +168,7 @@ impl SpaceAccount {
             claims: BTreeMap::new(),
             last_claim: 0,
             spent: VecDeque::new(),
+            pages: PageCredit::default(),
             is_short: false,
             verdict: Verdict::Room,
             has_raised: false,
@@ -305,31 +327,69 @@ impl SpaceAccount {
         rooms.get(spare_voters).copied()
     }
 
+    fn has_claim(&self, writer: Writer) -> bool {
+        self.open_claims().any(|claim| claim.writer == writer)
+    }
+
+    /// Returns the files that give way without being asked. `pages` count as room.
+    fn drops(&self, usage: Usage, pages: u64) -> Drops {
+        let reserve = self.settings.reserve;
+        // Any earlier, the reserve file would have room to be made again.
+        let is_for_snapshot =
+            usage.data.free < reserve.on(usage.data) && self.has_claim(Writer::ReceivedSnapshot);
+        let usage = usage.with_freed(self.copied(usage));
+        // If only the WAL lacks room, the reserve file would keep writes out for nothing.
+        let lacks = |usage| reserve.is_short(usage, pages, self.is_short);
+        let is_for_wal = pages.min(usage.pages.for_small_rows()) >= reserve.on(usage.data)
+            && lacks(usage)
+            && !lacks(usage.with_freed(usage.reserve_file));
+        // Such a file system shows late what a commit has taken, so the commit cannot ask in time.
+        let is_for_commits =
+            usage.data.is_copy_on_write && usage.data.free < reserve.floor(usage.data);
+        Drops {
+            index_file: usage.index_file > 0 && reserve.is_low(usage.data, false),
+            reserve_file: usage.reserve_file > 0
+                && (is_for_snapshot || is_for_wal || is_for_commits),
+        }
+    }
+
+    fn shortage(&mut self, measured: Usage, size: u64) -> Shortage {
+        let (reserve, usage) = (self.settings.reserve, measured.with_freed(self.copied(measured)));
+        let is_copying =
+            self.has_claim(Writer::Defragmentation) || self.has_claim(Writer::ReceivedSnapshot);
+        let pages = self.pages.update(reserve, usage, size, self.is_short || is_copying);
+        let drops = self.drops(measured, pages);
+        let usage = without(usage, drops);
+        // A reserve file that has made room for a copy does not end a shortage.
+        let lent = reserve.floor(usage.data).saturating_sub(usage.reserve_file);
+        let lent = if self.is_short && is_copying { lent } else { 0 };
+        let data = Space { free: usage.data.free.saturating_sub(lent), ..usage.data };
+        Shortage {
+            is_short: reserve.is_short(Usage { data, ..usage }, pages, self.is_short),
+            is_half_spent: Reserve(reserve.floor(usage.data)).is_short(usage, pages, false),
+            room: Some(reserve.room(measured, pages)),
+            missing: reserve.missing(usage, pages),
+            drops,
+        }
+    }
+
+    /// Returns the claims of copies whose space is needed.
+    fn revoked(&self, is_waiting: bool) -> Vec<u64> {
+        let free = self.usage.map_or(u64::MAX, |usage| usage.data.free);
+        let is_revoked = |claim: &Claim| {
+            let is_copy = claim.writer != Writer::Tombstones && claim.ended.is_none();
+            is_copy && (is_waiting || free < claim.free_min)
+        };
+        self.claims.iter().filter(|it| is_revoked(it.1)).map(|it| *it.0).collect()
+    }
+
     /// Judges the last measurement.
     pub fn judge(&mut self, facts: Facts<'_>) -> Judgement {
         let Settings { reserve, auto_disarm, .. } = self.settings;
         self.claims.retain(|_, it| it.ended.is_none_or(|at| facts.now.since_ms(at) < FREEING_MS));
-        let mut drops = Drops::default();
-        let (mut is_short, mut is_half_spent) = (facts.is_waiting, facts.is_waiting);
-        if let Some(usage) = self.usage {
-            // Any earlier, the reserve file would have room to be made again.
-            let is_for_snapshot = usage.reserve_file > 0
-                && usage.data.free < reserve.on(usage.data)
-                && self.open_claims().any(|it| it.writer == Writer::ReceivedSnapshot);
-            let usage = usage.with_freed(self.copied(usage));
-            let lacks = |usage| reserve.is_short(usage, self.is_short);
-            // If only the WAL lacks room, the reserve file would keep writes out for nothing.
-            let has_pages = usage.pages.for_small_rows() >= reserve.on(usage.data);
-            drops.reserve_file = is_for_snapshot
-                || (lacks(usage) && has_pages && !lacks(usage.with_freed(usage.reserve_file)));
-            drops.index_file = usage.index_file > 0 && reserve.is_low(usage.data, false);
-            // A reserve file that has made room for a copy does not end a shortage.
-            let is_copying = (self.open_claims())
-                .any(|it| matches!(it.writer, Writer::Defragmentation | Writer::ReceivedSnapshot));
-            let usage = without(usage, drops);
-            is_short |= (self.is_short && is_copying) || lacks(usage);
-            is_half_spent |= Reserve(reserve.floor(usage.data)).is_short(usage, false);
-        }
+        let own = self.usage.map(|it| self.shortage(it, facts.sizes.physical)).unwrap_or_default();
+        let is_short = own.is_short || facts.is_waiting;
+        let is_half_spent = own.is_half_spent || facts.is_waiting;
         self.is_short = is_short;
 
         let local = facts.members.local;
@@ -344,13 +404,10 @@ impl SpaceAccount {
         let voters = Vec::from_iter(facts.members.voters().into_iter().map(has_room));
         self.verdict = Verdict::of(is_short, &voters);
         let is_foreign = self.lifting.as_ref().is_some_and(|it| it.recovery.is_foreign());
-        let free = self.usage.map_or(u64::MAX, |usage| usage.data.free);
-        let is_revoked = |claim: &Claim| {
-            let is_copy = claim.writer != Writer::Tombstones && claim.ended.is_none();
-            is_copy && (facts.is_waiting || free < claim.free_min)
-        };
         Judgement {
             is_short,
+            room: own.room.map(|room| if is_short { 0 } else { room }),
+            missing: if is_short { own.missing } else { 0 },
             verdict: self.verdict,
             raises: self.verdict == Verdict::Full && is_short && !facts.alarms.has(local, Nospace),
             may_lift: is_short && auto_disarm && !is_foreign,
@@ -359,8 +416,9 @@ impl SpaceAccount {
             copy_room: (self.usage.filter(|_| self.settings.has_engine_files))
                 .map(|it| self.copy_room(without(it, self.drops_for_copy(it)))),
             snapshot_room: self.usage.map(|usage| self.snapshot_room(usage)),
-            drops,
-            revoked: self.claims.iter().filter(|it| is_revoked(it.1)).map(|it| *it.0).collect(),
+            stream_floor: self.usage.map_or(0, |usage| reserve.floor(usage.data)),
+            drops: own.drops,
+            revoked: self.revoked(facts.is_waiting),
         }
     }
 

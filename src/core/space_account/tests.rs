@@ -1,5 +1,6 @@
 use super::*;
 use crate::cluster::membership::MemberRecord;
+use crate::copy_size::Defrag;
 use crate::disk_space::{FreePages, Notice, Space};
 use crate::types::ClusterId;
 
@@ -16,6 +17,8 @@ struct World {
     members: Membership,
     alarms: Alarms,
     is_waiting: bool,
+    /// The size of the engine's files, in MiB.
+    size: u64,
     peers: BTreeMap<u64, Peer>,
 }
 
@@ -23,18 +26,19 @@ impl World {
     fn with_facts<T>(&self, decide: impl FnOnce(Facts<'_>) -> T) -> T {
         let World { now, ref members, ref alarms, is_waiting, .. } = *self;
         let peer = &|id: MemberId| self.peers.get(&id.0).copied().unwrap_or_default();
-        let sizes = Sizes { live: 500 * MIB, physical: 500 * MIB };
+        let sizes = Sizes { live: 500 * MIB, physical: self.size * MIB };
         decide(Facts { now, members, alarms, sizes, is_waiting, peer })
     }
 }
 
 fn usage(free: u64) -> Usage {
-    let data = Space { free: free * MIB, size: 1000 * MIB, inodes: None };
+    let data = Space { free: free * MIB, size: 1000 * MIB, ..Space::default() };
     Usage { data, reserve_file: 32 * MIB, ..Usage::default() }
 }
 
 fn with_pages(usage: Usage, mib: u64) -> Usage {
-    Usage { pages: FreePages { bytes: mib * MIB, value_file: None }, ..usage }
+    let defrag = Defrag { free_bytes: mib * MIB, ..Defrag::default() };
+    Usage { pages: FreePages { bytes: mib * MIB, value_file: None }, defrag, ..usage }
 }
 
 impl Member {
@@ -48,6 +52,7 @@ impl Member {
             members,
             alarms: Alarms::default(),
             is_waiting: false,
+            size: 500,
             peers,
         };
         let reserve = Reserve(64 * MIB);
@@ -175,6 +180,7 @@ fn the_reserve_file_makes_room_for_the_defragmentation_of_a_short_member() {
     assert_eq!(member.measure(usage(60)).copy_room, Some(60 * MIB));
     assert!(member.claim(Writer::Defragmentation, 50).unwrap().drops.reserve_file);
     assert!(member.measure(Usage { reserve_file: 0, ..usage(92) }).is_short);
+    assert!(!member.measure(Usage { reserve_file: 0, ..usage(113) }).is_short, "room was made");
 }
 
 #[test]
@@ -191,8 +197,35 @@ fn what_can_be_made_again_gives_way_before_writes_do() {
     assert!(low.drops.index_file && !low.drops.reserve_file && !low.is_short);
     let emptied = member.measure(with_pages(usage(5), 183));
     assert!(emptied.drops.reserve_file && !emptied.is_short);
+    let data = Space { is_copy_on_write: true, ..usage(31).data };
+    let copying = member.measure(Usage { data, ..usage(31) });
+    assert!(copying.drops.reserve_file && copying.is_short);
     let filled = member.measure(usage(60));
     assert!(!filled.drops.reserve_file && filled.raises);
+}
+
+#[test]
+fn pages_that_can_be_returned_or_need_new_blocks_are_no_room() {
+    let full = with_pages(usage(60), 200);
+    let defrag = Defrag { in_steps: Some(200 * MIB), ..full.defrag };
+    let pages = FreePages::default();
+    let missing = |usage| Member::of(1).measure(usage).missing / MIB;
+    assert_eq!([full, Usage { defrag, ..full }, Usage { pages, ..full }].map(missing), [0, 20, 20]);
+}
+
+#[test]
+fn pages_stop_counting_when_the_files_grow_into_the_reserve() {
+    let mut member = Member::of(1);
+    let mut is_short = |size, free, pages| {
+        member.world.size = size;
+        member.measure(with_pages(usage(free), pages)).is_short
+    };
+    assert!(!is_short(400, 164, 200) && !is_short(500, 64, 200) && !is_short(504, 60, 200));
+    assert!(is_short(505, 59, 200));
+    // Tombstones grow the files too, and the compaction then frees other pages.
+    assert!(is_short(520, 44, 200) && is_short(520, 44, 236) && !is_short(520, 44, 237));
+    assert!(!is_short(520, 44, 230) && is_short(525, 39, 230));
+    assert!(!is_short(480, 84, 230) && !is_short(480, 50, 230), "all count again after a recovery");
 }
 
 #[test]

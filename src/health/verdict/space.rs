@@ -1,6 +1,8 @@
 //! Checks for alarms and for space in the quota and on disk, and picks the remedy for a full
 //! member.
 
+use quorate_core::copy_size::stream_bytes;
+
 use super::Evidence;
 use crate::metrics::{Disk, Volume};
 use crate::problems::{MIB, Problem, critical, warning};
@@ -19,7 +21,7 @@ const FEW_INODES: f64 = 100.0;
 /// A member that does not report its room for a copy leaves half of this free during a
 /// defragmentation, or half of all free space.
 const COPY_KEEPS: f64 = 64.0 * MIB;
-/// A received snapshot leaves this much free, with the default reserve.
+/// A member that does not report its room for a snapshot leaves about this much free.
 const SNAPSHOT_KEEPS: f64 = 16.0 * MIB;
 const DATA_DISK: &str = "The disk of its data";
 const WAL_DISK: &str = "The disk of its WAL (--wal-dir)";
@@ -56,6 +58,9 @@ fn lacks_inodes(disk: &Disk) -> Option<(&'static str, f64)> {
 /// Whether the disk of `member` has room for the copy of a defragmentation, as far as is known.
 fn can_defragment((member, status): (&Member, &Status)) -> bool {
     let Some(disk) = member.metrics.as_ref().and_then(|it| it.signs.disk) else { return true };
+    if let Some(own) = disk.own {
+        return own.returnable.is_some();
+    }
     let estimate = disk.data.free - disk.data.free.min(COPY_KEEPS) / 2.0;
     // The releases that report their room defragment this engine table by table.
     let engine = member.metrics.as_ref().and_then(|it| it.engine.as_deref());
@@ -69,14 +74,15 @@ fn is_short(member: &Member) -> bool {
 
 /// Returns a warning if `member` would refuse the snapshot of another voter.
 fn lacks_room_for_snapshot(cluster: &Cluster, member: &Member) -> Option<Problem> {
-    let room = (member.metrics.as_ref()?.signs.disk?.data.free - SNAPSHOT_KEEPS).max(0.0);
+    let disk = member.metrics.as_ref()?.signs.disk?;
+    let room = disk.own.map_or((disk.data.free - SNAPSHOT_KEEPS).max(0.0), |it| it.snapshot_room);
     // etcd sends its whole file, and Quorate its live bytes. Each counts the same for its quota.
     let compresses = member.metrics.as_ref()?.compressed().is_some();
     let sent = |other: &Member| {
         let metrics = other.metrics.as_ref()?;
-        // If both compress, the receiver asks for twice what the sender's rows take.
         let compressed = metrics.compressed().filter(|_| compresses);
-        let compressed = compressed.map(|(live, stored)| live.min(2.0 * stored));
+        let compressed =
+            compressed.map(|(live, stored)| stream_bytes(live as u64, Some(stored as u64)) as f64);
         compressed.or(metrics.gauges.get("quotaUsedBytes").copied())
     };
     let senders = cluster.voters().filter(|other| other.id != member.id);
@@ -108,13 +114,13 @@ fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
             "{WAL_DISK} has {free} of {size} free, and holds no keys. {MAKE_ROOM}"
         ));
     }
-    let state = describe(disk, status);
+    let (state, missing) = (describe(disk, status), disk.own.map_or(0.0, |own| own.missing));
     if disk.is_waiting {
         Some(format!(
             "{state} Deletes and compactions wait too on this member. {MAKE_ROOM} If neither is \
              possible, see \"Full disk\" in docs/operations/space.md."
         ))
-    } else if file < SMALL_FILE_BYTES.max((size - free) / 4.0) {
+    } else if file < SMALL_FILE_BYTES.max((size - free) / 4.0).max(missing) {
         Some(format!(
             "{state} So it is not the database that fills the disk. {MAKE_ROOM} The last resort is \
              to restart the member with a lower --disk-reserve-bytes."
@@ -126,7 +132,10 @@ fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
 
 fn describe(disk: &Disk, status: &Status) -> String {
     let (size, free, file) = (mib(disk.data.size), mib(disk.data.free), mib(status.db_size as f64));
+    let missing = disk.own.map(|own| own.missing).filter(|missing| *missing > 0.0);
+    let missing = missing.map(|it| format!(" Writes need {} more.", mib(it + MIB / 2.0)));
     format!("Its disk of {size} has {free} free, and the database takes {file}.")
+        + &missing.unwrap_or_default()
 }
 
 fn mib(bytes: f64) -> String {
@@ -156,10 +165,14 @@ impl Usage {
     }
 
     fn is_cured_by_defragmentation(&self) -> bool {
-        if self.full_disk.is_some() {
-            // The disk's available space already counts the engine's free pages, so defragmenting
-            // only helps if the file is mostly free.
-            return self.free_share > ROOMY_SHARE;
+        if let Some(disk) = self.full_disk {
+            return match disk.own.and_then(|own| Some((own.returnable?, own.missing))) {
+                Some((bytes, missing)) if missing > 0.0 => bytes > missing,
+                Some((bytes, _)) => bytes > disk.data.size * (1.0 - QUOTA_SHARE),
+                // Its room counts the engine's free pages, so defragmenting only helps if the file
+                // is mostly free.
+                None => self.free_share > ROOMY_SHARE,
+            };
         }
         let kept = 1.0 - self.free_share;
         // If the quota is unknown, a remedy is only sought after an alarm, so the member must be
@@ -208,6 +221,21 @@ fn compact_revision(member: &Member) -> Option<f64> {
     member.metrics.as_ref()?.gauges.get("compactRevision").copied()
 }
 
+/// Returns the advice for a short member whose free pages only `utl defrag` can return.
+fn offline_remedy(member: &Member, disk: &Disk, status: &Status) -> Option<String> {
+    let own = disk.own.filter(|own| own.missing > 0.0)?;
+    let free = (status.db_size - status.db_size_in_use) as f64;
+    let is_redb = member.metrics.as_ref()?.engine.as_deref() == Some("redb");
+    (is_redb && free > own.missing).then(|| {
+        format!(
+            " {} of its files are free pages, which it cannot return while it runs. Stop one member \
+             at a time, run `quorate utl defrag --data-dir DIR` on it, and start it again. If that \
+             frees too little, delete more keys and compact, or enlarge the disk.",
+            mib(free)
+        )
+    })
+}
+
 /// Adds to `problem` the advice and commands that free space on `member`. Returns whether those
 /// commands are sufficient.
 fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status: &Status) -> bool {
@@ -236,6 +264,10 @@ fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status:
         }
         problem.advice += ", but a disk has no room to defragment it.";
     }
+    if let Some(advice) = usage.full_disk.and_then(|disk| offline_remedy(member, &disk, status)) {
+        problem.advice += &advice;
+        return false;
+    }
     let compact = format!("compaction --physical {} {PATIENT}", cluster.revision);
     let may_compact = compact_revision(member).is_none_or(|at| at < cluster.revision as f64);
     problem.add_command(SHOW_USAGE);
@@ -254,17 +286,21 @@ fn add_remedy(problem: &mut Problem, cluster: &Cluster, member: &Member, status:
         // Only a part of the keys may fit into one delete, and only a compaction makes room for the
         // next part.
         (Filler::LiveKeys, Some(_)) => {
-            " Current keys seem to take the space. Delete those that are not needed, compact, and \
-             check again. A delete that is too large says how many keys fit."
+            " Current keys seem to take the space, unless you have just deleted some. Delete those \
+             that are not needed, compact at the revision after that, and check again. A delete that is too large says how many keys fit."
         }
         (Filler::History, _) => {
             " Old revisions seem to take the space. See whose they are, and compact."
         }
         (Filler::Either, _) => {
             " See whether current keys or old revisions take the space. Delete what is not needed, \
-             and compact."
+             and compact at the revision after that."
         }
     };
+    if usage.full_disk.is_some() && may_defragment {
+        problem.advice += " What a compaction has freed returns to the disk with a \
+                           defragmentation, so run one before you delete more.";
+    }
     if may_compact {
         problem.advice += " After that, undo and history no longer reach these revisions.";
         problem.add_command(&compact);
@@ -358,6 +394,16 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
     }
     for (member, status) in cluster.inside() {
         let (name, usage) = (member.called(), Usage::of(member, status));
+        if let Some(disk) = usage.full_disk.filter(|it| it.own.is_some_and(|it| it.ends_snapshots))
+        {
+            let advice = format!(
+                "{} While a snapshot is read, writes cannot reuse its pages. Make room on that \
+                 disk, or take the snapshot from another member. A leader hands over by itself.",
+                describe(&disk, status)
+            );
+            let title = format!("The disk of {name} is too full to send a snapshot");
+            evidence.refute(warning(title, advice).of(member));
+        }
         if member.waits_for_space() {
             let title = format!("The disk of {name} is full, and it waits for space");
             let mut problem = critical(title, "It goes on by itself once there is room.");

@@ -306,6 +306,46 @@ fn the_remedy_for_a_full_disk_names_that_disk_and_only_commands_that_work() {
     }
 }
 
+/// The gauges in which a member of `engine` reports its own figures, given in MiB.
+fn own_figures(engine: &str, [snapshot_room, returnable, missing]: [i64; 3]) -> String {
+    format!(
+        "quorate_engine_info{{engine=\"{engine}\"}} 1\netcd_debugging_mvcc_compact_revision 5\n\
+         quorate_disk_snapshot_room_bytes {}\nquorate_disk_returnable_bytes {}\n\
+         quorate_disk_missing_bytes {}\n",
+        snapshot_room << 20,
+        returnable << 20,
+        missing << 20
+    )
+}
+
+#[test]
+fn the_remedy_for_a_full_disk_follows_the_members_own_figures() {
+    for (engine, in_use, [returnable, missing], commands, advice) in [
+        ("bbolt", 200, [100, 20], "defrag alarm", "free pages: defragment"),
+        ("bbolt", 290, [10, 20], "du defrag", "Writes need 20 MiB more"),
+        ("redb", 200, [0, 20], "", "quorate utl defrag"),
+        ("lmdb", 290, [-1, 20], "du", "Current keys"),
+        ("bbolt", 300, [0, 310], "", "not the database that fills"),
+    ] {
+        let figures = own_figures(engine, [0, returnable, missing]);
+        let found = disk_remedy([60, 400, 60], [300, in_use], &figures);
+        assert!(found.0 == commands && found.1.contains(advice), "{advice}: {found:?}");
+    }
+}
+
+#[test]
+fn the_room_for_a_snapshot_is_the_members_own_figure() {
+    let mut cluster = sound(3, &format!("quorate_db_live_bytes {}", 100 << 20));
+    let page = format!(
+        "quorate_db_live_bytes 0\nquorate_disk_room_bytes 1e9\n{}\
+         quorate_disk_size_bytes{{dir=\"data\"}} 2e9\nquorate_disk_free_bytes{{dir=\"data\"}} 1e9",
+        own_figures("redb", [77, 0, 0])
+    );
+    cluster.members[1].metrics = Some(Metrics::read(&page));
+    cluster.judge();
+    assert!(cluster.problems.iter().any(|it| it.advice.contains("room for about 77 MiB")));
+}
+
 #[test]
 fn a_probe_proves_the_disks_only_of_members_that_report_it() {
     let probed = |page: &str, error: Option<&str>| {

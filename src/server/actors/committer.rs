@@ -104,8 +104,9 @@ impl BatchCommitter {
 
     fn shortfall(&self, engine: &dyn Engine, batch: &Batch) -> Shortfall {
         let measured = self.room.as_ref().and_then(|(volumes, reserve)| {
-            let pages = free_pages(engine, self.shared.sizes().physical);
-            Some(reserve.shortfall(batch, volumes.space(Volume::Data)?, pages))
+            let space = volumes.space(Volume::Data)?;
+            let pages = free_pages(engine, self.shared.sizes().physical, space);
+            Some(reserve.shortfall(batch, space, pages))
         });
         measured.unwrap_or_default()
     }
@@ -285,7 +286,11 @@ mod tests {
             let committer = BatchCommitter::new(probe, shared.clone(), Exit::new().0)
                 .waiting_for_room(volumes, Reserve(64 << 20));
             let waits = |mib: u64| {
-                disk.report_space(Some(Space { free: mib << 20, size: 1 << 30, inodes: None }));
+                disk.report_space(Some(Space {
+                    free: mib << 20,
+                    size: 1 << 30,
+                    ..Space::default()
+                }));
                 committer.lacks_room_for_checksums()
             };
             assert!(waits(7) && !waits(8));

@@ -19,7 +19,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::reserve_file::ReserveFile;
 use quorate_storage::volumes::{Volume, Volumes};
-use quorate_storage::wal;
+use quorate_storage::{defrag, wal};
 use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
@@ -64,8 +64,12 @@ pub struct Dependencies {
     pub snapshotter: Addr<Snapshotter>,
 }
 
-/// Returns the free space inside the files of `engine`, which take `physical` bytes.
-pub(super) fn free_pages(engine: &dyn Engine, physical: u64) -> FreePages {
+/// Returns the free space inside the files of `engine`, which take `physical` bytes, as far as
+/// writes can use it without more of the disk's `space`.
+pub(super) fn free_pages(engine: &dyn Engine, physical: u64, space: Space) -> FreePages {
+    if space.is_copy_on_write {
+        return FreePages::default();
+    }
     let used = engine.reuses_free_space().then(|| engine.size_after_reclaim().ok()).flatten();
     let bytes = used.map_or(0, |used| physical.saturating_sub(used));
     FreePages { bytes, value_file: engine.value_file() }
@@ -183,13 +187,14 @@ impl DiskMonitor {
                 .with(&[dir])
                 .set(space.inodes.map_or(-1.0, |it| it as f64));
         }
-        let now = shared.published.load_full();
+        let (now, size) = (shared.published.load_full(), shared.sizes().physical);
         let leased =
             tombstone_bytes(now.leases.attached_count() as u64, now.leases.attached_bytes());
         Some(Usage {
             data,
             wal,
-            pages: free_pages(&*now.engine, shared.sizes().physical),
+            pages: free_pages(&*now.engine, size, data),
+            defrag: defrag::estimate(&*now.engine, size).unwrap_or_default(),
             index,
             overlay_rows: rows,
             overlay_bytes: bytes,

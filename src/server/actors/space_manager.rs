@@ -15,7 +15,9 @@ use actix::prelude::*;
 use quorate_core::command::Command;
 use quorate_core::disk_space::Usage;
 use quorate_core::quota::{Limit, Sizes};
-use quorate_core::space_account::{Drops, Facts, Progress, Settings, SpaceAccount, Writer};
+use quorate_core::space_account::{
+    Drops, Facts, Judgement, Progress, Settings, SpaceAccount, Writer,
+};
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
@@ -107,10 +109,12 @@ impl SpaceManager {
             return;
         }
         let judgement = self.decide(|account, facts| account.judge(facts));
-        self.report(judgement.is_short);
-        let copy_room =
-            judgement.copy_room.map(|it| it.saturating_sub(self.shared.rewrite_bytes()));
-        self.metrics.disk_copy_room_bytes.set(copy_room.map_or(-1.0, |it| it as f64));
+        let is_tight = self.usage.is_some_and(|it| it.data.free < self.shared.disk.stream_floor());
+        if !judgement.is_short && !is_tight {
+            self.shared.disk.forget_ended_stream();
+        }
+        self.set_gauges(&judgement);
+        self.log_changes(judgement.is_short);
         self.shared.disk.publish(&judgement);
         for handle in judgement.revoked.iter().filter_map(|claim| self.claims.get(claim)) {
             handle.revoke();
@@ -123,12 +127,24 @@ impl SpaceManager {
         }
     }
 
-    /// Sets the gauges, and logs a change.
-    fn report(&mut self, is_short: bool) {
+    fn set_gauges(&self, judgement: &Judgement) {
+        let Judgement { is_short, room, missing, copy_room, snapshot_room, .. } = *judgement;
+        let (metrics, known) =
+            (self.metrics, |bytes: Option<u64>| bytes.map_or(-1.0, |it| it as f64));
+        metrics.disk_short.set(f64::from(u8::from(is_short)));
+        metrics.disk_room_bytes.set(known(room));
+        metrics.disk_missing_bytes.set(missing as f64);
+        metrics.disk_snapshot_room_bytes.set(known(snapshot_room));
+        let rewrite = self.shared.rewrite_bytes();
+        metrics.disk_copy_room_bytes.set(known(copy_room.map(|it| it.saturating_sub(rewrite))));
+        let defrag = self.usage.unwrap_or_default().defrag;
+        metrics.disk_returnable_bytes.set(known(defrag.returns(copy_room)));
+        let ends_streams = self.shared.disk.has_ended_stream();
+        metrics.disk_ends_snapshots.set(f64::from(u8::from(ends_streams)));
+    }
+
+    fn log_changes(&mut self, is_short: bool) {
         let reserve = self.options.settings.reserve;
-        let room = |usage| if is_short { 0.0 } else { reserve.room(usage) as f64 };
-        self.metrics.disk_room_bytes.set(self.usage.map_or(-1.0, room));
-        self.metrics.disk_short.set(f64::from(u8::from(is_short)));
         let Usage { data, wal, .. } = self.usage.unwrap_or_default();
         let (data_free, wal_free) = (data.free, wal.unwrap_or(data).free);
         match (self.shared.disk.notice().is_short, is_short) {

@@ -8,6 +8,7 @@ use engine_api::Reclaim;
 use quorate_core::policy::auto_defrag::{AutoDefrag, Sample, until_turn};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
+use quorate_storage::defrag;
 
 use super::Member;
 
@@ -26,17 +27,26 @@ impl Member {
             let now = shared.unix_ms().unsigned_abs();
             tokio::time::sleep(until_turn(now, rank, members.members().count())).await;
             let Some(sample) = self.sample_space() else { continue };
-            if rule.is_due(sample) && self.is_quiet() {
+            if !rule.is_due(sample) {
+                continue;
+            }
+            // A run is repeated only after another compaction, so this one has to be complete.
+            if sample.is_disk_short && self.compacted(sample.compacted).await.is_err() {
+                return;
+            }
+            if self.is_quiet() {
                 tracing::info!(
                     "db-size-bytes" = sample.file,
                     "db-size-in-use-bytes" = sample.used,
-                    "defragmenting, because much of the file is free (--auto-defrag)"
+                    "defragmenting, because much of the file is free or the disk is full (--auto-defrag)"
                 );
-                // `defragment` logs a failure, and the policy treats it as a run that freed no
-                // space. A refusal for lack of room is no run.
-                let ended = self.defragment().await;
-                if !ended.is_err_and(|status| status.code() == tonic::Code::ResourceExhausted) {
-                    rule.finished(shared.now(), sample.file, shared.sizes().physical);
+                // `defragment` logs a failure. A copy that is refused for lack of room is no run.
+                let failure =
+                    self.defragment_after_compaction().await.err().map(|status| status.code());
+                if (failure != Some(tonic::Code::ResourceExhausted) || sample.shrinks_in_place)
+                    && let Some(after) = self.sample_space()
+                {
+                    rule.finished(sample, after, failure.is_some());
                 }
             }
         }
@@ -44,13 +54,15 @@ impl Member {
 
     fn sample_space(&self) -> Option<Sample> {
         let (shared, now) = (&self.shared, self.now());
-        let room = shared.disk.copy_room().map(|room| room.saturating_sub(shared.rewrite_bytes()));
+        let file = shared.sizes().physical;
         Some(Sample {
             now: shared.now(),
-            file: shared.sizes().physical,
+            file,
             used: now.engine.size_after_reclaim().ok()?,
             physical_quota: self.limits.quota.physical,
-            copy_bytes_max: room.filter(|_| now.engine.reclaim_room().is_none()),
+            returns: defrag::estimate(&*now.engine, file).ok()?.returns(shared.disk.copy_room()),
+            shrinks_in_place: now.engine.in_place().is_some(),
+            compacted: now.store.compact_revision(),
             is_disk_short: shared.disk.notice().is_short,
             are_writes_refused: now.alarms.any(pb::AlarmType::Nospace),
         })
@@ -60,8 +72,13 @@ impl Member {
     /// its data for a peer's repair.
     fn is_quiet(&self) -> bool {
         let shared = &self.shared;
-        let is_busy = |id| shared.disk_of(MemberId(id)).current(shared.now()).is_defragmenting;
+        // A member that waits for space gets nowhere, and must not hold up the others.
+        let is_busy = |id| {
+            let notice = shared.disk_of(MemberId(id)).current(shared.now());
+            notice.is_defragmenting && !notice.is_stalled
+        };
         !self.is_defragmenting()
+            && !shared.disk.notice().is_stalled
             && shared.disk.exports.load(Ordering::Relaxed) == 0
             && !self.published().members.members().any(|member| is_busy(member.id))
     }

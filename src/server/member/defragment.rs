@@ -4,20 +4,23 @@
 //! files are swapped. The fjall engine runs an LSM compaction instead. The copy is throttled in
 //! favour of requests, but speeds up over time to finish before etcdctl times out. A shutdown, a
 //! snapshot install or a disk that fills cancels it.
+//!
+//! If the disk has no room for the copy, an engine that can do so shrinks in place.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use engine_api::{Engine, EngineError, Reclaim, Table};
+use engine_api::{Engine, EngineError, Reclaim, Reclaimed, Table};
 use failpoint::failpoint;
 use parking_lot::Mutex;
 use quorate_config::duration::GoDuration;
-use quorate_core::disk_space::packed_row_bytes;
+use quorate_core::copy_size::packed_row_bytes;
 use quorate_core::space_account::Writer;
-use tokio::sync::watch;
-use tonic::Status;
+use quorate_storage::defrag;
+use tokio::sync::{oneshot, watch};
+use tonic::{Code, Status};
 
 use super::Member;
 use crate::runtime::spawn::{blocking, task};
@@ -27,6 +30,16 @@ use crate::status;
 /// How often a running defragmentation checks that its disk space is still its own.
 const REVOCATION_POLL: Duration = Duration::from_millis(25);
 
+/// The disk space that is claimed for the steps of a shrink.
+const STEPS_BYTES: u64 = 8 << 20;
+const REVOKED: &str = "defragmentation was cancelled: writes need the disk space";
+
+#[derive(Clone, Copy)]
+enum Method {
+    Copy,
+    InPlace,
+}
+
 /// The result of a defragmentation, or `None` until it has finished.
 type DefragResult = Option<Result<(), Status>>;
 
@@ -35,27 +48,28 @@ type DefragResult = Option<Result<(), Status>>;
 pub(super) struct Defragmentation {
     /// Concurrent calls share this result.
     result: Mutex<Option<watch::Receiver<DefragResult>>>,
-    /// The last compaction that is known to have finished before it began.
+    /// The last compaction that is known to have preceded it.
     compacted: AtomicI64,
 }
 
 impl Member {
-    /// Like [`Member::defragment`], but no dictionary keeps pieces of what was compacted before.
+    /// Like [`Member::defragment`], but does not join a run that is older than the last compaction,
+    /// since that may keep compacted values.
     pub async fn defragment_after_compaction(self: &Arc<Self>) -> Result<(), Status> {
         let now = self.now();
-        let at = now.store.compact_revision();
-        if now.engine.compression().is_some() {
-            drop(now);
+        let (at, compresses) = (now.store.compact_revision(), now.engine.compression().is_some());
+        drop(now);
+        if compresses {
             // A defragmentation learns its dictionary from the rows that it finds at its start.
             self.compacted(at).await?;
-            let last = self.defragmentation.result.lock().clone();
-            if let Some(mut last) = last
-                && self.defragmentation.compacted.load(Ordering::Relaxed) < at
-            {
-                last.wait_for(Option::is_some).await.ok();
-            }
-            self.defragmentation.compacted.fetch_max(at, Ordering::Relaxed);
         }
+        let last = self.defragmentation.result.lock().clone();
+        if let Some(mut last) = last
+            && self.defragmentation.compacted.load(Ordering::Relaxed) < at
+        {
+            last.wait_for(Option::is_some).await.ok();
+        }
+        self.defragmentation.compacted.fetch_max(at, Ordering::Relaxed);
         self.defragment().await
     }
 
@@ -66,7 +80,7 @@ impl Member {
     ///
     /// # Errors
     /// `Unimplemented` if the engine cannot release space, and `ResourceExhausted` if the disk has
-    /// no room for the copy.
+    /// no room for it.
     pub async fn defragment(self: &Arc<Self>) -> Result<(), Status> {
         let about = self.published().engine.about();
         if about.reclaim == Reclaim::Never {
@@ -128,53 +142,68 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     if member.checkpoint().await.is_err() {
         return;
     }
-    let claim = match claim_copy(&member).await {
-        Ok(claim) => claim,
-        Err(status) => {
-            tracing::warn!(error = status.message(), "failed to defragment");
-            drop(running);
-            return drop(end.send_replace(Some(Err(status))));
-        }
+    let mut ended = attempt(&member, Method::Copy).await;
+    let lacks_room = |it: &Status| it.code() == Code::ResourceExhausted || it.message() == REVOKED;
+    if ended.as_ref().is_err_and(lacks_room) && member.published().engine.in_place().is_some() {
+        ended = attempt(&member, Method::InPlace).await;
+    }
+    if let Err(status) = &ended {
+        tracing::warn!(error = status.message(), "failed to defragment");
+    }
+    drop(running);
+    end.send_replace(Some(ended));
+}
+
+/// Claims the disk space for `method`, and runs it on a thread of its own.
+async fn attempt(member: &Arc<Member>, method: Method) -> Result<(), Status> {
+    let claim = match method {
+        Method::Copy => claim_copy(member).await?,
+        Method::InPlace => claim_steps(member, STEPS_BYTES).await?,
     };
-    let (failed, ended, watcher) = (end.clone(), end.subscribe(), member.clone());
-    let own_claim = claim.clone();
+    let ((end, mut ended), runner) = (oneshot::channel(), member.clone());
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
         // Keep the normal CPU priority, since the copy throttles itself. With less than an equal
         // share of a busy CPU, the copy would not finish before its clients time out.
         quorate_priority::lower_priority(0);
-        let ended = run(&member).map_err(|error| match own_claim.is_revoked() {
-            true => Status::unknown("defragmentation was cancelled: writes need the disk space"),
-            false => error,
-        });
-        drop(running);
-        end.send_replace(Some(ended));
+        end.send(run(&runner, method)).ok();
     });
-    if let Err(error) = spawned {
-        failed.send_replace(Some(Err(Status::unknown(format!("cannot start a thread: {error}")))));
-    }
-    drop(failed);
-    while ended.borrow().is_none() && ended.has_changed().is_ok() {
+    spawned.map_err(|error| Status::unknown(format!("cannot start a thread: {error}")))?;
+    loop {
         // Cancel on every turn, because the engine may not have begun at the last one.
         if claim.is_revoked() {
-            watcher.cancel_defragmentation();
+            member.cancel_defragmentation();
         }
-        tokio::time::sleep(REVOCATION_POLL).await;
+        if let Ok(ended) = tokio::time::timeout(REVOCATION_POLL, &mut ended).await {
+            let ended = ended.map_err(|_| status::stopped())?;
+            return ended
+                .map_err(|it| if claim.is_revoked() { Status::unknown(REVOKED) } else { it });
+        }
     }
+}
+
+/// Claims up to `bytes_max` for an engine that takes steps that fit, and refuses by itself if none
+/// does.
+async fn claim_steps(member: &Member, bytes_max: u64) -> Result<SpaceClaim, Status> {
+    let bytes = bytes_max.min(member.shared.disk.copy_room().unwrap_or(0) / 2);
+    let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
+    claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
 }
 
 /// Claims the disk space for the copy, or refuses the defragmentation before it has written any.
 async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
     let engine = member.published().engine.clone();
-    let bytes = engine.size_after_reclaim().map_err(|error| member.engine_error(&error))?;
-    let rewrite = member.shared.rewrite_bytes();
-    if let Ok(claim) = member.shared.claim_space(Writer::Defragmentation, bytes + rewrite).await {
-        return Ok(claim);
-    }
+    let estimate = defrag::estimate(&*engine, member.shared.sizes().physical);
+    let bytes = estimate.map_err(|error| member.engine_error(&error))?.copy_bytes;
+    let room = match member.shared.claim_space(Writer::Defragmentation, bytes).await {
+        Ok(claim) => return Ok(claim),
+        Err(room) => room,
+    };
     if engine.reclaim_room().is_some() {
-        // The engine takes steps that fit, and refuses by itself if none does.
-        let room = member.shared.disk.copy_room().unwrap_or(0);
-        let claimed = member.shared.claim_space(Writer::Defragmentation, room / 2).await;
-        return claimed.map_err(|left| status::no_room_to_defragment(room / 2, left));
+        return claim_steps(member, u64::MAX).await;
+    }
+    let rewrite = member.shared.rewrite_bytes();
+    if engine.in_place().is_some() && rewrite == 0 {
+        return Err(status::no_room_to_defragment(bytes, room));
     }
     // An engine may count a page as used although deletes have left most of it empty.
     let packed = match member.shared.stored_bytes() {
@@ -185,7 +214,7 @@ async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
             packed.map_err(|_| status::stopped())?.map_err(|error| member.engine_error(&error))?
         }
     };
-    let bytes = bytes.min(packed) + rewrite;
+    let bytes = bytes.min(packed + rewrite);
     let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
     claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
 }
@@ -225,7 +254,7 @@ impl Drop for Caller {
     }
 }
 
-fn run(member: &Member) -> Result<(), Status> {
+fn run(member: &Member, method: Method) -> Result<(), Status> {
     failpoint!("defragOpenFileError", |text| return Err(Status::unknown(text)));
     failpoint!("defragdbFail", |text| return Err(Status::unknown(text)));
     let shared = &member.shared;
@@ -241,9 +270,13 @@ fn run(member: &Member) -> Result<(), Status> {
             Err(engine_api::EngineError::Cancelled)
         } else {
             failpoint!("defragBeforeCopy");
-            engine.reclaim().inspect(|_| {
-                shared.measure(&*engine);
-            })
+            let result = match method {
+                Method::Copy => engine.reclaim(),
+                Method::InPlace => shrink(&*engine),
+            };
+            // A shrink that has failed may have changed the sizes too.
+            shared.measure(&*engine);
+            result
         }
     };
     let took = started.elapsed();
@@ -259,9 +292,18 @@ fn run(member: &Member) -> Result<(), Status> {
             );
             Ok(())
         }
-        Err(error) => {
-            tracing::warn!(%error, "failed to defragment");
-            Err(member.engine_error(&error))
+        Err(error) if defrag::lacks_room(&error) => {
+            Err(Status::resource_exhausted(error.to_string()))
         }
+        Err(error) => Err(member.engine_error(&error)),
     }
+}
+
+fn shrink(engine: &dyn Engine) -> Result<Reclaimed, EngineError> {
+    tracing::info!("shrinking the files in place, because the disk has no room for a copy");
+    let reclaimed = engine.shrink(false)?;
+    if engine.in_place().is_some_and(|it| !it.erases) {
+        tracing::warn!("{}", defrag::NOT_ERASED);
+    }
+    Ok(reclaimed)
 }

@@ -227,6 +227,10 @@ impl Member {
         Ok((hashed, self.header_at(revision, term)))
     }
 
+    pub(crate) fn shared(&self) -> &Arc<Shared> {
+        &self.shared
+    }
+
     /// Waits until all applied entries are durable in the engine, and returns the last index.
     pub async fn checkpoint(&self) -> Result<Index, RequestError> {
         let (reply, durable) = oneshot::channel();

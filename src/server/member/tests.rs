@@ -26,13 +26,6 @@ pub struct Silent {
     _mailboxes: (Mailbox<Applier>, Mailbox<WatchHub>, Mailbox<Compactor>),
 }
 
-impl Member {
-    /// Lets a test set the state that the actors would publish.
-    pub fn shared(&self) -> &Arc<Shared> {
-        &self.shared
-    }
-}
-
 /// Fails every request to the leader.
 struct Leaderless;
 

@@ -107,6 +107,7 @@ async fn state(State(service): State<Arc<Service>>) -> PeerState {
         claim: service.donor.shared.claim(),
         restored: service.donor.shared.same_restore.lock().keys().copied().collect(),
         sends_head_last: true,
+        is_short: service.donor.shared.disk.notice().is_short,
         reports: ledger.reports.iter().map(|(id, report)| (id.0, report.to_string())).collect(),
     }
 }

@@ -328,7 +328,11 @@ impl Repair {
                 Ok(copy) => return Ok(Some(copy)),
                 Err(FetchError::Disk(error)) => return Err(Refusal::Disk(error.into())),
                 Err(error) => {
-                    tracing::warn!(%url, error = with_causes(&error), "failed to fetch a copy from a peer")
+                    let mut error = with_causes(&error);
+                    if wire::PeerState::of(&self.deps.dialer, url).await.is_short {
+                        error += &format!("; {}", crate::peer::snapshot::SENDER_IS_SHORT);
+                    }
+                    tracing::warn!(%url, error, "failed to fetch a copy from a peer")
                 }
             }
             tokio::time::sleep(backoff).await;

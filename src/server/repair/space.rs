@@ -5,7 +5,8 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_core::repair::policy::{Need, copy_bytes, repair_bytes};
+use quorate_core::copy_size::copy_bytes;
+use quorate_core::repair::policy::{Need, repair_bytes};
 use quorate_core::snap::parse_db_name;
 use quorate_storage::repair::{DAMAGED, DamagedDir, ReplaceError};
 use quorate_storage::snap_dir::SnapDir;

@@ -59,6 +59,9 @@ pub struct PeerState {
     /// Whether this member follows [`CopyRequest::head_last`].
     #[serde(default)]
     pub sends_head_last: bool,
+    /// Whether this member is short of disk space.
+    #[serde(default)]
+    pub is_short: bool,
 }
 
 impl PeerState {
@@ -74,6 +77,7 @@ impl PeerState {
             claim: Claim::default(),
             restored: Vec::new(),
             sends_head_last: false,
+            is_short: false,
         }
     }
 

@@ -13,7 +13,7 @@ use quorate_core::apply::{StoredState, membership_recovery};
 use quorate_core::bbolt::{BboltError, LONG_KEYS, Reader};
 use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
-use quorate_core::disk_space::loaded_row_bytes;
+use quorate_core::copy_size::loaded_row_bytes;
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;

@@ -173,9 +173,7 @@ impl Installer {
     /// Estimates the disk space for a stream of `live` bytes, which take `stored` bytes in the
     /// sender's engine if that compresses.
     pub fn stream_bytes(&self, live: u64, stored: Option<u64>) -> u64 {
-        // The new engine learns its dictionaries as the rows arrive, and its pages have padding.
-        let compressed = stored.filter(|_| (self.compresses)()).map(|it| it.saturating_mul(2));
-        compressed.map_or(live, |bytes| bytes.min(live))
+        quorate_core::copy_size::stream_bytes(live, stored.filter(|_| (self.compresses)()))
     }
 
     /// The snapshot directory.

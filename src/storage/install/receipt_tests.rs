@@ -196,7 +196,7 @@ fn a_file_is_refused_unless_its_engine_fits_in_place_of_the_old_one() {
     let installer = Installer::new(Arc::new(disk.clone()), snaps, home, open, version());
     let mut receipt = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
     receipt.write(&sent(9, Form::File)).unwrap();
-    disk.report_space(Some(Space { free: 100_000, size: 1 << 30, inodes: None }));
+    disk.report_space(Some(Space { free: 100_000, size: 1 << 30, ..Space::default() }));
     let error = receipt.check_room(100_000).unwrap_err().to_string();
     assert!(
         error.starts_with("the snapshot needs 1 MiB of disk space, and this member lacks 1 MiB"),
@@ -219,7 +219,7 @@ fn an_engine_that_compresses_needs_less_room() {
         assert_eq!(streams, [100, if compresses { 20 } else { 100 }, 100]);
         let mut receipt = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
         receipt.write(&sent(9, Form::File)).unwrap();
-        disk.report_space(Some(Space { free: 0, size: 1 << 30, inodes: None }));
+        disk.report_space(Some(Space { free: 0, size: 1 << 30, ..Space::default() }));
         let Err(InstallError::NoRoom { needed, .. }) = receipt.check_room(0) else {
             panic!("a full disk has room");
         };

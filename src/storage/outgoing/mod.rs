@@ -3,7 +3,7 @@
 //! It is streamed from a view of the engine. While the view is open, the engine cannot reuse freed
 //! pages, and grows with each write. So if the reader is slow, the rest goes to a temporary file at
 //! full speed, and the view is closed. Without room for that file, the stream is aborted if its
-//! reader stalls, or before the disk fills up.
+//! reader stalls, or if the pages that it holds are about to fill the disk.
 
 mod queue;
 #[cfg(test)]
@@ -113,6 +113,11 @@ pub struct Producer<'a> {
     pub free_bytes: &'a dyn Fn() -> Option<u64>,
     /// The current size of the engine's files.
     pub engine_bytes: &'a dyn Fn() -> u64,
+    /// The part of that size that holds no live data.
+    pub unused_bytes: &'a dyn Fn() -> u64,
+    /// With less free space, the stream ends if it makes the engine grow, and calls `on_full`.
+    pub free_bytes_min: u64,
+    pub on_full: &'a dyn Fn(),
     /// The size of the engine's live data.
     pub live_bytes: u64,
     /// Without this, no temporary file is made.

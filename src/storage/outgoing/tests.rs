@@ -47,6 +47,9 @@ fn producer(free_bytes: &dyn Fn() -> Option<u64>) -> Producer<'_> {
         dir: Path::new("/dev/null/snap"),
         free_bytes,
         engine_bytes: &|| 0,
+        unused_bytes: &|| 0,
+        free_bytes_min: 32 * MIB,
+        on_full: &|| (),
         live_bytes: 4 * MIB,
         permit: Cell::new(Some(Arc::new(AtomicBool::new(false)))),
         slow_after: Duration::MAX,
@@ -196,15 +199,29 @@ fn a_temporary_file_that_cannot_be_made_names_its_directory() {
 }
 
 #[test]
-fn a_stream_is_given_up_at_the_reserve_even_while_it_waits() {
-    let (free, loss) = (Cell::new(100 * MIB), Cell::new(0));
-    // The queue is full after eight checks, and the reserve is reached after ten.
-    let shrinking = || Some(free.replace(free.get() - loss.get()));
-    let error = read_late(&producer(&shrinking), || loss.set(3 * MIB)).err().unwrap();
-    assert!(error.contains("down to 70 MiB"), "{error}");
-    for (free, reserve) in [(1000, 128), (200, 100), (90, 72), (3, 3)] {
-        assert_eq!(writer::reserve(free * MIB), reserve * MIB);
-    }
+fn a_stream_is_given_up_only_if_it_holds_pages_that_writes_lack() {
+    let outcome = |free: u64, grown: u64, unused: u64| {
+        let (has_begun, is_full) = (Cell::new(false), Cell::new(false));
+        let since_start = |mib| if has_begun.get() { (100 + mib) * MIB } else { 100 * MIB };
+        let free = || Some(free * MIB);
+        let producer = Producer {
+            engine_bytes: &|| since_start(grown),
+            unused_bytes: &|| since_start(unused),
+            on_full: &|| is_full.set(true),
+            stall_timeout: Duration::ZERO,
+            ..producer(&free)
+        };
+        let error = read_late(&producer, || has_begun.set(true)).err().unwrap();
+        assert!(
+            error.contains(if is_full.get() { "down to 31 MiB" } else { "stalled" }),
+            "{error}"
+        );
+        is_full.get()
+    };
+    assert!(outcome(31, 1, 1));
+    assert!(!outcome(32, 40, 40), "writes have room");
+    assert!(!outcome(31, 40, 0), "new data has filled the disk");
+    assert!(!outcome(31, 0, 40), "writes have found free pages");
 }
 
 #[test]

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use engine_shared::deferred_delete::DeferredDelete;
 use quorate_core::bbolt::{BucketSource, PairVisitor, WriteError};
-use quorate_core::repair::policy::copy_bytes;
+use quorate_core::copy_size::copy_bytes;
 
 use super::queue::{Chunk, Queue, Spool, revoked};
 use super::{Form, Permit, Producer, receiver_gone};
@@ -21,21 +21,15 @@ const POLL: Duration = Duration::from_millis(100);
 pub(super) const GROWTH_BYTES: u64 = 64 << 20;
 /// A reader also counts as slow once it lags behind this rate.
 const BYTES_PER_SECOND_MIN: u64 = 8 << 20;
-/// The lower bound of the reserve. Without it, each retry would halve the free space until the next
-/// WAL segment no longer fits.
-const RESERVE_BYTES_MIN: u64 = 72 << 20;
-
-/// Returns the free space below which a stream is aborted, given `free` bytes at its start. A
-/// stream takes no space itself, so it may start however full the disk is.
-pub(super) fn reserve(free: u64) -> u64 {
-    (free / 2).clamp(RESERVE_BYTES_MIN, RESERVE_BYTES).min(free)
-}
+/// Ending a stream that holds less than this would not help writes.
+const HELD_BYTES_MIN: u64 = 1 << 20;
 
 pub(super) struct Writer<'a> {
     producer: &'a Producer<'a>,
     queue: Arc<Queue>,
     chunk: Vec<u8>,
-    reserve: u64,
+    /// The engine's size and its unused bytes when the stream began.
+    engine_before: (u64, u64),
     engine_bytes_max: u64,
     /// The most bytes that the database is expected to have.
     size: u64,
@@ -56,7 +50,7 @@ impl<'a> Writer<'a> {
             producer,
             queue,
             chunk: Vec::with_capacity(CHUNK_BYTES),
-            reserve: (producer.free_bytes)().map_or(0, reserve),
+            engine_before: ((producer.engine_bytes)(), (producer.unused_bytes)()),
             engine_bytes_max: (producer.engine_bytes)().saturating_add(growth),
             size: 0,
             sent: 0,
@@ -161,6 +155,8 @@ impl<'a> Writer<'a> {
             "writing the rest of a snapshot to a temporary file, because its receiver is slow"
         );
         let file = tempfile::tempfile_in(dir).map_err(|error| self.in_dir(error))?;
+        // XFS would set blocks aside behind the end of a file that grows.
+        file.set_len(self.size.saturating_sub(self.sent)).map_err(|error| self.in_dir(error))?;
         self.spool = Some((Arc::new(Spool { file: DeferredDelete::new(file), permit }), 0));
         Ok(())
     }
@@ -172,12 +168,22 @@ impl<'a> Writer<'a> {
         )
     }
 
+    /// The growth of the engine that new data does not explain. Without the stream, writes would
+    /// have reused that much.
+    fn held_bytes(&self) -> u64 {
+        let (size, unused) = self.engine_before;
+        let grown = (self.producer.engine_bytes)().saturating_sub(size);
+        grown.min((self.producer.unused_bytes)().saturating_sub(unused))
+    }
+
     fn check_disk(&self) -> io::Result<()> {
-        let Some(free) = (self.producer.free_bytes)().filter(|free| *free < self.reserve) else {
+        let free = (self.producer.free_bytes)().filter(|free| *free < self.producer.free_bytes_min);
+        let Some(free) = free.filter(|_| self.held_bytes() >= HELD_BYTES_MIN) else {
             return Ok(());
         };
+        (self.producer.on_full)();
         let why = format!(
-            "the disk of {} is down to {} MiB, which writes need: free space there, or write less during a snapshot",
+            "the disk of {} is down to {} MiB, and the snapshot holds pages that writes need: free space there, or write less during a snapshot",
             self.producer.dir.display(),
             free >> 20
         );

@@ -285,7 +285,7 @@ mod tests {
     fn a_spare_never_takes_the_last_free_space() {
         for (free, has_spare) in [(4095, false), (8191, false), (8192, true)] {
             let disk = MemDisk::new();
-            disk.report_space(Some(Space { free, size: 1 << 20, inodes: None }));
+            disk.report_space(Some(Space { free, size: 1 << 20, ..Space::default() }));
             let disk: SharedDisk = Arc::new(disk);
             let options = WalOptions { segment_bytes: 4096, ..WalOptions::default() };
             let mut preallocator =

@@ -450,9 +450,17 @@ catalogue! {
     disk_free_inodes: GaugeVec = "quorate_disk_free_inodes", ["dir"], NONE,
         "Free inodes of the file system under the engine's files (data) and the WAL directory (wal); -1 without a limit.";
     disk_room_bytes: Gauge = "quorate_disk_room_bytes", [], NONE,
-        "Bytes that can still be written before this member is short of disk space, with the engine's free pages; -1 if unknown.";
+        "Bytes that can still be written before this member is short of disk space, with the free pages that count as room; -1 if unknown.";
     disk_copy_room_bytes: Gauge = "quorate_disk_copy_room_bytes", [], NONE,
         "The largest copy that a defragmentation may make on this member's disk; -1 if unknown.";
+    disk_snapshot_room_bytes: Gauge = "quorate_disk_snapshot_room_bytes", [], NONE,
+        "The largest snapshot that this member's disk can receive; -1 if unknown.";
+    disk_returnable_bytes: Gauge = "quorate_disk_returnable_bytes", [], NONE,
+        "About the least that a defragmentation would now return to the file system; -1 if it has no room.";
+    disk_missing_bytes: Gauge = "quorate_disk_missing_bytes", [], NONE,
+        "Bytes that the disk of this member's data has to gain until it is no longer short of space.";
+    disk_ends_snapshots: Gauge = "quorate_disk_ends_snapshots", [], NONE,
+        "1 if this member has given up sending a snapshot for lack of disk space, and still lacks it, else 0.";
     disk_short: Gauge = "quorate_disk_short", [], NONE,
         "1 while this member is short of disk space (disk-reserve-bytes), else 0.";
     disk_waiting: Gauge = "quorate_disk_waiting", [], NONE,
@@ -460,7 +468,7 @@ catalogue! {
     isolated: Gauge = "quorate_isolated", [], NONE,
         "1 while this member cannot serve, because it reaches neither a leader nor a quorum, else 0.";
     leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
-        "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, stalled_apply, slow_disk, priority).";
+        "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, stalled_apply, full_disk, slow_disk, priority).";
     proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,
         "Writes that were proposed again, because they were lost in a leader change.";
     compaction_pending_since: Gauge = "quorate_compaction_pending_since_timestamp_seconds", [], NONE,

@@ -22,7 +22,11 @@ pub const FULL: u64 = 0;
 
 /// Lets the disk of a machine report this many free bytes.
 pub fn set_free(world: &World, at: usize, free: u64) {
-    world.machines.borrow()[at].disk.report_space(Some(Space { free, size: ROOMY, inodes: None }));
+    world.machines.borrow()[at].disk.report_space(Some(Space {
+        free,
+        size: ROOMY,
+        ..Space::default()
+    }));
 }
 
 /// Whether the member has applied entries that its WAL has not synced.

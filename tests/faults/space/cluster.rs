@@ -121,7 +121,9 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
                 overwrite_until_refused().await;
                 let report = String::from_utf8(ctl(&ports, "doctor", "").stdout).unwrap();
                 let live = metric(&cluster, 0, "quorate_db_live_bytes").await;
-                let is_short = metric(&cluster, 0, "quorate_disk_short").await == 1.0;
+                // Two short members raise the alarm, and the third may keep a little room.
+                let short = join_all((0..3).map(|it| metric(&cluster, it, "quorate_disk_short")));
+                let is_short = short.await.iter().sum::<f64>() >= 2.0;
                 let advises = report.contains("has no space") && report.contains("compaction");
                 if live > 100e6 && is_short && advises {
                     return report;
@@ -133,6 +135,8 @@ fn disks_that_all_fill_stop_writes_until_a_compaction() {
         for text in ["Its disk of 260 MiB", "smaller than its quotas"] {
             assert!(report.contains(text), "{text}: {report}");
         }
+        let missing = join_all((0..3).map(|it| metric(&cluster, it, "quorate_disk_missing_bytes")));
+        assert!(missing.await.iter().any(|bytes| *bytes > 0.0));
         let revision = cluster.client(0).revision().await.unwrap();
         must(&ports, &format!("compaction {revision}"));
         wait_for("a write", async || {

@@ -12,6 +12,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::{metric, wait_metric};
+use crate::kit::server::op;
 use crate::kit::tmpfs::Tmpfs;
 
 const MIB: u64 = 1 << 20;
@@ -45,6 +46,42 @@ fn root_writes_on_in_the_blocks_that_ext4_keeps_for_it() {
         assert!(metric(&cluster, 0, "quorate_disk_room_bytes").await > 30e6);
         drop(cluster);
     });
+}
+
+#[test]
+fn root_has_those_blocks_also_through_an_overlay() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = prepare(1, &[]);
+        let (data, below) = (cluster.members[0].data.clone(), cluster.path().join("below"));
+        let Some(_disk) = Tmpfs::mount_ext(&below, 600, "ext4", &["-m40"]) else { return };
+        let Some(_overlay) = Tmpfs::mount_overlay(&data, &below) else { return };
+        take_space(&below.join("other"), 0);
+        start(&mut cluster).await;
+        put_mib(&cluster, 0, 30).await;
+        assert!(available(&data) < MIB);
+        drop(cluster);
+    });
+}
+
+#[test]
+fn blocks_that_xfs_keeps_behind_a_growing_file_are_room() {
+    needs::require!(Slow);
+    for engine in ["redb", "lmdb"] {
+        rig::run(async {
+            let mut cluster = prepare(1, &[&format!("--engine={engine}")]);
+            let Some(_disk) = Tmpfs::mount_xfs(&cluster.members[0].data, 680) else { return };
+            start(&mut cluster).await;
+            let (client, value) = (cluster.client(0), "v".repeat(20_000));
+            let success = Vec::from_iter((0..50).map(|n| op::put(&n.to_string(), &value)));
+            let txn = pb::TxnRequest { success, ..Default::default() };
+            while client.txn(txn.clone()).await.is_ok() {}
+            // The reserve, its file and the WAL take up to 180 of the 600 MiB.
+            let size = client.status().await.unwrap().db_size as u64 / MIB;
+            assert!(size > 400 && !cluster.has_ended(0), "{engine}: the alarm rose at {size} MiB");
+            drop(cluster);
+        });
+    }
 }
 
 #[test]
@@ -115,7 +152,8 @@ fn a_lack_of_inodes_is_named_and_stops_writes_before_the_wal() {
 fn a_defragmentation_is_refused_at_once_or_disturbs_no_write() {
     needs::require!(Slow);
     rig::run(async {
-        let mut cluster = prepare(1, &[]);
+        // This engine cannot shrink in place.
+        let mut cluster = prepare(1, &["--engine=lmdb"]);
         let data = cluster.members[0].data.clone();
         let Some(disk) = Tmpfs::mount(&data, 290) else { return };
         start(&mut cluster).await;

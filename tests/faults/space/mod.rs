@@ -2,6 +2,7 @@
 
 mod cluster;
 mod file_systems;
+mod shrink;
 mod snapshots;
 mod way_out;
 

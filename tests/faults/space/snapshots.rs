@@ -8,9 +8,10 @@ use super::{available, take_space};
 use crate::features::migration::doctor::wait_for_problem;
 use crate::kit::peers;
 use crate::kit::rig::cluster::{Cluster, Options};
+use crate::kit::rig::net::Rule;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
-use crate::kit::scenario::fill;
+use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
 
 const MIB: u64 = 1 << 20;
@@ -139,4 +140,63 @@ fn a_snapshot_that_cannot_fit_is_refused_and_the_member_says_what_it_lacks() {
             drop(cluster);
         });
     }
+}
+
+/// Returns a cluster whose leader has 70 MiB free, and whose stopped follower needs a snapshot over
+/// a slow link.
+async fn with_full_leader(bytes_per_second: u64) -> Option<(Tmpfs, Cluster)> {
+    let flags = ["--snapshot-count=20", "--snapshot-catchup-entries=10", "--engine=bbolt"];
+    let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default().with(&flags));
+    let volume = Tmpfs::mount(&cluster.members[0].data, 300)?;
+    cluster.heal();
+    cluster.wait_ready().await;
+    cluster.let_lead(0).await;
+    cluster.terminate(FOLLOWER).await;
+    for key in 0..200 {
+        cluster.client(0).put(&format!("/{key}"), vec![1; 200_000]).await.unwrap();
+    }
+    take_space(&cluster.members[0].data.join("other"), 70 * MIB);
+    cluster.net.set(0, FOLLOWER, Rule { bytes_per_second, ..Rule::default() });
+    Some((volume, cluster))
+}
+
+#[test]
+fn a_leader_that_accepts_writes_sends_a_snapshot_at_the_first_attempt() {
+    needs::require!(Slow);
+    rig::run(async {
+        let Some((_volume, mut cluster)) = with_full_leader(4_000_000).await else { return };
+        cluster.run(FOLLOWER);
+        wait_for("the snapshot", async || {
+            cluster.client(0).put("k", vec![1; 5000]).await.unwrap();
+            let log = cluster.members[FOLLOWER].log_text();
+            log.contains("received and saved").then_some(()).ok_or_else(String::new)
+        })
+        .await;
+        assert!(!cluster.members[0].log_text().contains("gave up streaming"));
+        catches_up(&mut cluster).await;
+    });
+}
+
+#[test]
+fn a_leader_whose_snapshot_holds_the_last_space_hands_over_and_is_named() {
+    needs::require!(Slow);
+    rig::run(async {
+        let Some((_volume, mut cluster)) = with_full_leader(200_000).await else { return };
+        cluster.run_until(FOLLOWER, "receiving database snapshot").await;
+        take_space(&cluster.members[0].data.join("other"), 28 * MIB);
+        // The snapshot keeps the pages of these values from being reused.
+        let client = cluster.client(1);
+        for key in 0..20 {
+            client.put(&format!("/{key}"), vec![2; 200_000]).await.unwrap();
+        }
+        client.compact(client.revision().await.unwrap()).await.unwrap();
+        cluster.wait_logged(0, 0, r#""cause":"full_disk""#).await;
+        wait_for_problem(&cluster.client_ports(), "", "The disk of m0 is too full to send a snap");
+        assert_eq!(metric(&cluster, 0, "quorate_disk_ends_snapshots").await, 1.0);
+        cluster.net.heal();
+        // At the compacted revision itself, a member answers with the hash from before.
+        wait_for("a write", async || client.put("k", "v").await.map_err(|it| it.to_string())).await;
+        cluster.wait_logged(FOLLOWER, 0, "the sender's disk is short of space").await;
+        catches_up(&mut cluster).await;
+    });
 }

@@ -48,6 +48,8 @@ pub struct Rule {
     pub delay: Duration,
     /// The share of packets, and of new connections, that are lost.
     pub loss_percent: u64,
+    /// The most that each connection carries, or 0 for no limit.
+    pub bytes_per_second: u64,
 }
 
 /// A member, by its number in the cluster.
@@ -368,6 +370,10 @@ async fn take(
         };
         if taken == 0 {
             return Ok(());
+        }
+        if rule.bytes_per_second > 0 {
+            let takes = Duration::from_secs_f64(taken as f64 / rule.bytes_per_second as f64);
+            tokio::time::sleep(takes).await;
         }
         let due = Instant::now() + rule.delay + state.retransmission(rule.loss_percent);
         last = last.max(due);

@@ -62,13 +62,21 @@ pub enum MoveCause {
     StalledDisk,
     /// The leader applies nothing, but another voter does.
     StalledApply,
+    /// The leader has given up a snapshot for lack of disk space.
+    FullDisk,
     SlowDisk,
     Priority,
 }
 
 impl MoveCause {
-    pub const ALL: [MoveCause; 5] =
-        [Self::LinkDown, Self::StalledDisk, Self::StalledApply, Self::SlowDisk, Self::Priority];
+    pub const ALL: [MoveCause; 6] = [
+        Self::LinkDown,
+        Self::StalledDisk,
+        Self::StalledApply,
+        Self::FullDisk,
+        Self::SlowDisk,
+        Self::Priority,
+    ];
 
     /// The name in logs and metrics.
     pub fn label(self) -> &'static str {
@@ -76,6 +84,7 @@ impl MoveCause {
             Self::LinkDown => "link_down",
             Self::StalledDisk => "stalled_disk",
             Self::StalledApply => "stalled_apply",
+            Self::FullDisk => "full_disk",
             Self::SlowDisk => "slow_disk",
             Self::Priority => "priority",
         }

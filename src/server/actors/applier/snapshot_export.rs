@@ -38,7 +38,7 @@ pub async fn export(
     let claim = shared.claim_snapshot().await;
     let producing = with_flushed(shared, applier, move |shared, now, is_wanted| {
         let order = Order { target: ExportTarget::Member, form, dir: &dir, claim, is_wanted };
-        with_producer(&*now.engine, order, |producer| {
+        with_producer(shared, &*now.engine, order, |producer| {
             let v2_at = |index| shared.v2_at(index);
             let deliver = |exported| drop(deliver.send(exported));
             produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
@@ -68,6 +68,7 @@ pub struct Order<'a> {
 /// # Errors
 /// If the engine cannot tell its size.
 pub fn with_producer<T>(
+    shared: &Shared,
     engine: &dyn Engine,
     Order { target, form, dir, claim, is_wanted }: Order<'_>,
     work: impl FnOnce(&Producer<'_>) -> T,
@@ -78,12 +79,19 @@ pub fn with_producer<T>(
         true => (Some(SpaceClaim::default()), Duration::ZERO),
         false => (claim, SLOW_AFTER),
     };
+    let size = || engine.size().unwrap_or(0);
+    let is_for_peer = target == ExportTarget::Member;
     Ok(work(&Producer {
         target,
         form,
         dir,
         free_bytes: &|| free_bytes(dir).filter(|_| !blocks_here()),
-        engine_bytes: &|| engine.size().unwrap_or(0),
+        engine_bytes: &size,
+        unused_bytes: &|| size().saturating_sub(engine.size_after_reclaim().unwrap_or(0)),
+        free_bytes_min: shared.disk.stream_floor(),
+        on_full: &|| {
+            shared.disk.note_ended_stream(is_for_peer.then(|| shared.published.load().applied));
+        },
         live_bytes: engine.size_in_use()?,
         permit: Cell::new(claim.map(|claim| Arc::new(claim) as Arc<dyn Permit>)),
         slow_after,

@@ -42,6 +42,7 @@ impl RaftActor {
         self.check_wal(now);
         self.check_data(late_commit.is_some() && !is_waiting, now);
         self.check_applier();
+        self.check_snapshots();
 
         let wal_since = self.stalls.wal.map(|at| Uptime(at.0.saturating_sub(election_ms)));
         let waiting_since = is_waiting.then(|| shared.disk.stalled_since().unwrap_or(now));
@@ -101,6 +102,20 @@ impl RaftActor {
             }
             (true, Some(_)) | (false, None) => {}
         }
+    }
+
+    /// Hands over if the disk keeps this leader from sending a snapshot, which only a leader can.
+    fn check_snapshots(&mut self) {
+        let (shared, node) = (&self.deps.shared, &mut self.node);
+        let Some(index) = shared.disk.hand_over() else { return };
+        if node.is_leader() {
+            let has_room = |id| !shared.disk_of(id).current(shared.now()).is_short;
+            let is_current = |id| node.matched(id).is_some_and(|matched| matched >= index);
+            let to = node.successors().into_iter().find(|id| is_current(*id) && has_room(*id));
+            let Some(to) = to else { return };
+            node.move_leader(to, MoveCause::FullDisk);
+        }
+        shared.disk.set_hand_over(None);
     }
 
     fn check_applier(&mut self) {

@@ -56,6 +56,9 @@ impl RaftActor {
             MoveCause::StalledDisk => "transferring leadership, because the WAL's disk hangs",
             MoveCause::StalledApply => "transferring leadership, because this member cannot apply",
             MoveCause::SlowDisk => "transferring leadership, because the WAL's disk is slow",
+            MoveCause::FullDisk => {
+                "transferring leadership, because the disk is too full to send a snapshot"
+            }
             MoveCause::Priority => "transferring leadership to a member with a higher priority",
         };
         tracing::info!(

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use quorate_config::duration::GoDuration;
 use quorate_core::bbolt::{ExportTarget, Sha};
 use quorate_proto::etcdserverpb as pb;
-use quorate_storage::outgoing::{Database, Form};
+use quorate_storage::outgoing::{Database, Form, Producer};
 use quorate_storage::sha::FastSha;
 use quorate_telemetry::metrics::InFlight;
 use rustc_hash::FxHashMap;
@@ -200,7 +200,8 @@ async fn gather(
         let view = engine.view().map_err(|error| member.engine_error(&error))?;
         let (target, form) = (ExportTarget::Client, Form::File);
         let order = Order { target, form, dir: &dir, claim, is_wanted: &is_wanted };
-        with_producer(&*engine, order, |producer| producer.run(&*view, |db| drop(deliver.send(db))))
+        let run = |producer: &Producer<'_>| producer.run(&*view, |db| drop(deliver.send(db)));
+        with_producer(member.shared(), &*engine, order, run)
             .map_err(|error| member.engine_error(&error))?
             .map_err(|error| member.engine_error(&error))
     });

@@ -53,6 +53,9 @@ pub const FILE_PATH: &str = "/raft/snapshot";
 /// POST takes a database whose head comes last. GET returns 200 if the member has room for it, and
 /// 507 if not.
 pub const HEAD_LAST_PATH: &str = "/quorate/snapshot";
+/// What a receiver adds to its error, since a sender that gives up can only end the connection.
+pub(crate) const SENDER_IS_SHORT: &str =
+    "the sender's disk is short of space, which may have ended the transfer: make room there";
 /// The header with the sender's live bytes, for a database whose head comes last.
 pub const LIVE_BYTES: &str = "X-Quorate-Live-Bytes";
 /// What those bytes take in the sender's engine. Only a sender that compresses has this header.

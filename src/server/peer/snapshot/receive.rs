@@ -12,7 +12,7 @@ use axum::response::{IntoResponse, Response};
 use failpoint::failpoint;
 use prost::Message as _;
 use quorate_config::duration::GoDuration;
-use quorate_core::disk_space::snapshot_bytes;
+use quorate_core::copy_size::snapshot_bytes;
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::space_account::Writer;
 use quorate_core::types::MemberId;
@@ -22,8 +22,8 @@ use quorate_storage::outgoing::Form;
 use quorate_telemetry::metrics::InFlight;
 
 use super::{
-    Direction, HEAD_LAST_PATH, Incoming, LIVE_BYTES, Progress, ReceiveError, STORED_BYTES,
-    Snapshots,
+    Direction, HEAD_LAST_PATH, Incoming, LIVE_BYTES, Progress, ReceiveError, SENDER_IS_SHORT,
+    STORED_BYTES, Snapshots,
 };
 use crate::actors::raft::StepSnapshot;
 use crate::peer::context::PeerContext;
@@ -184,7 +184,12 @@ async fn answer(net: &Arc<PeerContext>, remote: &str, request: Request<Body>) ->
             return failed(&from, StatusCode::INSUFFICIENT_STORAGE, error.to_string());
         }
         Err(error) => {
-            let text = format!("failed to save KV snapshot ({error})");
+            let mut text = format!("failed to save KV snapshot ({error})");
+            if let Some(shared) = &net.snapshots.shared
+                && shared.disk_of(MemberId(message.from)).current(shared.now()).is_short
+            {
+                text += &format!("; {SENDER_IS_SHORT}");
+            }
             return failed(&from, StatusCode::INTERNAL_SERVER_ERROR, text);
         }
     };

@@ -34,6 +34,11 @@ pub struct DiskState {
     is_reserve_used_up: AtomicBool,
     copy_room: Mutex<Option<u64>>,
     snapshot_room: Mutex<Option<u64>>,
+    stream_floor: AtomicU64,
+    /// Whether a snapshot was given up for lack of space that is still lacking.
+    has_ended_stream: AtomicBool,
+    /// If that snapshot was for a peer, the index that was applied then.
+    hand_over_from: Mutex<Option<Index>>,
     overlay: Mutex<Overlay>,
     /// The time by which the running engine commit should have finished.
     commit_due: Mutex<Option<Uptime>>,
@@ -69,6 +74,7 @@ impl DiskState {
         self.is_reserve_used_up.store(deletes.is_some_and(|it| !it.has_reserve), Ordering::Relaxed);
         *self.copy_room.lock() = judgement.copy_room;
         *self.snapshot_room.lock() = judgement.snapshot_room;
+        self.stream_floor.store(judgement.stream_floor, Ordering::Relaxed);
         self.change_notice(|notice| {
             notice.is_short = judgement.is_short;
             notice.may_lift = judgement.may_lift;
@@ -100,6 +106,39 @@ impl DiskState {
     /// See [`Judgement::snapshot_room`].
     pub fn snapshot_room(&self) -> Option<u64> {
         *self.snapshot_room.lock()
+    }
+
+    /// See [`Judgement::stream_floor`].
+    pub fn stream_floor(&self) -> u64 {
+        // Even without a reserve, a snapshot must not take the space of the next commit.
+        self.stream_floor.load(Ordering::Relaxed).max(4 << 20)
+    }
+
+    /// Records that a snapshot was given up for lack of space. If it was for a peer, `applied` is
+    /// set, and a leader hands over to a voter that has that entry.
+    pub fn note_ended_stream(&self, applied: Option<Index>) {
+        self.has_ended_stream.store(true, Ordering::Relaxed);
+        if applied.is_some() {
+            self.set_hand_over(applied);
+        }
+    }
+
+    pub fn has_ended_stream(&self) -> bool {
+        self.has_ended_stream.load(Ordering::Relaxed)
+    }
+
+    pub fn forget_ended_stream(&self) {
+        self.has_ended_stream.store(false, Ordering::Relaxed);
+        self.set_hand_over(None);
+    }
+
+    /// The index of [`Self::note_ended_stream`], while a hand-over is due.
+    pub fn hand_over(&self) -> Option<Index> {
+        *self.hand_over_from.lock()
+    }
+
+    pub fn set_hand_over(&self, from: Option<Index>) {
+        *self.hand_over_from.lock() = from;
     }
 
     pub fn overlay(&self) -> Overlay {

@@ -1,0 +1,31 @@
+//! Asks an engine what its defragmentation would take and return.
+
+use std::io::ErrorKind;
+
+use engine_api::{Compression, Engine, EngineError};
+use quorate_core::copy_size::Defrag;
+
+/// The warning after a shrink that does not [erase](engine_api::InPlace::erases).
+pub const NOT_ERASED: &str = "deleted values may remain in the engine's files; to erase them, \
+                              defragment again when the disk has room for a copy";
+
+/// Whether a copy has failed because the disk has no room for it.
+pub fn lacks_room(error: &EngineError) -> bool {
+    let is_full = |kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
+    matches!(error, EngineError::Io { source, .. } if is_full(source.kind()))
+}
+
+/// `size` is the last known [`Engine::size`].
+///
+/// # Errors
+/// If the engine cannot tell its sizes.
+pub fn estimate(engine: &dyn Engine, size: u64) -> Result<Defrag, EngineError> {
+    let used = engine.size_after_reclaim()?;
+    let free_bytes = size.saturating_sub(used);
+    let by_tables = engine.reclaim_room().map(|_| free_bytes);
+    Ok(Defrag {
+        copy_bytes: used + engine.compression().map_or(0, Compression::extra_reclaim_bytes),
+        free_bytes,
+        in_steps: engine.in_place().map(|it| it.free_bytes.min(free_bytes)).or(by_tables),
+    })
+}
