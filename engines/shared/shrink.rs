@@ -84,7 +84,7 @@ pub struct Steps<'t> {
 impl<'t> Steps<'t> {
     /// Begins to shrink the file at `path`, which has `size` bytes.
     pub fn new(turn: &'t ReclaimLock, path: &'t Path, size: u64, rate: u64) -> Self {
-        let free = FileSystem::of(path).map_or(0, |disk| disk.free_bytes);
+        let free = free_after_sync(path).unwrap_or(0);
         Steps {
             turn,
             path,
@@ -106,8 +106,7 @@ impl<'t> Steps<'t> {
         if let Some(disk) = self.disk().filter(|disk| disk.is_copy_on_write)
             && disk.free_bytes + self.bytes_max.min(disk.free_bytes / 8) < self.synced_free
         {
-            show_freed_blocks(self.path);
-            self.synced_free = self.disk().map_or(0, |disk| disk.free_bytes);
+            self.synced_free = free_after_sync(self.path).unwrap_or(0);
         }
         let free = self.disk().map_or(u64::MAX, |disk| disk.free_bytes);
         self.synced_free = self.synced_free.max(free);
@@ -123,10 +122,9 @@ impl<'t> Steps<'t> {
     /// would stop the engine.
     pub fn check_room(&self, bytes: u64) -> Result<(), EngineError> {
         let needed = bytes + COMMIT_BYTES + self.free_min;
-        let Some(free) = self.disk().map(|disk| disk.free_bytes).filter(|free| *free < needed)
-        else {
-            return Ok(());
-        };
+        let short = self.disk().filter(|disk| disk.free_bytes < needed);
+        let free = short.and_then(|_| free_after_sync(self.path));
+        let Some(free) = free.filter(|free| *free < needed) else { return Ok(()) };
         let why = format!(
             "the next step needs {} MiB, and the disk has {} MiB left; make room on the disk, or \
              delete the snapshots and reflink copies that share the blocks of this file",
@@ -156,6 +154,14 @@ impl<'t> Steps<'t> {
     fn disk(&self) -> Option<FileSystem> {
         FileSystem::of(self.path).ok().filter(|disk| disk.size_bytes > 0)
     }
+}
+
+/// Returns the free space, with the blocks that earlier overwrites have left.
+fn free_after_sync(path: &Path) -> Option<u64> {
+    if FileSystem::of(path).ok()?.is_copy_on_write {
+        show_freed_blocks(path);
+    }
+    Some(FileSystem::of(path).ok()?.free_bytes)
 }
 
 #[cfg(test)]
