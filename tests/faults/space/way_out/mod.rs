@@ -134,15 +134,18 @@ async fn end_alarm(case: &Case, alarm: usize, operator: &mut Operator) {
 
 /// Runs `work` while a client writes 50 times a second.
 async fn under_writes(client: Client, work: impl Future<Output = ()>) {
-    let mut written = 0;
+    let (mut written, mut refusal) = (0, None);
     let write = async {
         loop {
-            written += u32::from(client.put("/busy", vec![7; 1000]).await.is_ok());
+            match client.put("/busy", vec![7; 1000]).await {
+                Ok(_) => written += 1,
+                Err(status) => refusal = Some(status),
+            }
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::select! {
-        () = work => assert!(written > 0, "no write was accepted meanwhile"),
+        () = work => assert!(written > 0, "no write was accepted meanwhile: {refusal:?}"),
         () = write => {}
     }
 }
@@ -153,6 +156,8 @@ async fn send_snapshots(cluster: &mut Cluster) {
     let saved = async { tokio::task::spawn_blocking(save).await.unwrap() };
     under_writes(cluster.client(0), saved).await;
     if cluster.members.len() > 1 {
+        // The alarm ends once a quorum has room, and the last member may not have had its turn.
+        must(&cluster.client_ports(), "defrag --cluster");
         cluster.terminate(2).await;
         std::fs::remove_dir_all(&cluster.members[2].data).unwrap();
         for donor in [0, 1] {
