@@ -290,7 +290,7 @@ fn http_and_grpc_can_have_ports_of_their_own() {
     daemon.stop();
 }
 
-/// Families of which a single member without v2, a proxy or limits can have no series.
+/// Families of which a single member without v2, a proxy, limits or refusals can have no series.
 fn is_of_others(name: &str) -> bool {
     [
         "etcd_network_",
@@ -303,6 +303,7 @@ fn is_of_others(name: &str) -> bool {
         "quorate_limit_used_ratio",
         "quorate_limit_requests_total",
         "quorate_limit_last_refusal_",
+        "quorate_older_etcd_refusals_total",
     ]
     .iter()
     .any(|prefix| name.starts_with(prefix))
