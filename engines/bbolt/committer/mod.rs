@@ -19,6 +19,7 @@
 
 mod shrink;
 
+use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
@@ -26,6 +27,7 @@ use std::sync::Arc;
 
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
+use engine_shared::extents::ExtentRewriter;
 use engine_shared::refresh::FOLIO_BYTES_MAX;
 
 use crate::check::{self, CheckStats, PageSet};
@@ -66,6 +68,8 @@ pub(crate) struct Committer {
     written: Vec<Range<u64>>,
     /// The pages that may be in use but have no checksum yet.
     unsummed: Range<u64>,
+    /// Set during a shrink on a file system that copies on write, with a handle of the file.
+    extents: Option<(ExtentRewriter, File)>,
     store: Arc<Store>,
     settings: Settings,
     version: Version,
@@ -158,6 +162,7 @@ impl Committer {
             log,
             written: Vec::new(),
             unsummed,
+            extents: None,
             store,
             settings,
             version,
@@ -501,7 +506,14 @@ impl Committer {
             self.file_bytes = grown;
         }
         let at = id * self.store.page_bytes as u64;
-        self.store.disk.write_at(parts, at).map_err(|error| self.store.io("write", error))
+        self.store.disk.write_at(parts, at).map_err(|error| self.store.io("write", error))?;
+        if let Some((rewriter, file)) = &mut self.extents
+            && rewriter.wrote(at..at + parts.iter().map(|part| part.len() as u64).sum::<u64>())
+        {
+            // Without room for this, the next step is refused.
+            rewriter.end_round(file).map_err(|error| self.store.io("write", error))?;
+        }
+        Ok(())
     }
 
     fn sync(&self) -> Result<(), EngineError> {
