@@ -12,7 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
-use crate::free_space::FileSystem;
+use crate::free_space::{FileSystem, show_freed_blocks};
 
 const CHUNK_BYTES: u64 = 1 << 20;
 /// Rewrites begin below the first of these amounts of free space, and end at the second.
@@ -70,11 +70,9 @@ fn measure(file: &File) -> io::Result<FileSystem> {
     Ok(rustix::fs::fstatfs(file)?.into())
 }
 
-/// Returns how many chunks may be written until the next call. Old blocks become free only with
-/// the file system's own commit.
+/// Returns how many chunks may be written until the next call.
 fn sync_for_room(file: &File) -> io::Result<u64> {
-    // This also reports the errors of other files. Those of this file show in its own syncs.
-    let _ = rustix::fs::syncfs(file);
+    show_freed_blocks(file);
     Ok(measure(file)?.free_bytes.saturating_sub(FREE_BYTES_MIN) / 2 / CHUNK_BYTES)
 }
 

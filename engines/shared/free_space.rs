@@ -62,10 +62,13 @@ impl FileSystem {
     }
 }
 
-/// Makes the file system of `path` commit. One that copies on write shows freed blocks only then,
-/// and after a failure half a minute later.
-pub fn show_freed_blocks(path: &Path) {
-    let _ = fs::File::open(path).map(rustix::fs::syncfs);
+/// Makes the file system of `file` commit, if it copies on write. It shows freed blocks only then,
+/// or by itself half a minute later.
+pub fn show_freed_blocks(file: &fs::File) {
+    if rustix::fs::fstatfs(file).is_ok_and(|found| FileSystem::from(found).is_copy_on_write) {
+        // This also reports the errors of other files. Those of this file show in its own syncs.
+        let _ = rustix::fs::syncfs(file);
+    }
 }
 
 /// Sums the blocks that lie beyond the ends of the files on `device`, down to `depth` below `dir`.

@@ -17,6 +17,7 @@
 //! Each step is an ordinary durable commit that changes no row, so a crash needs no recovery of its
 //! own. The next step waits until no view reads the old places.
 
+use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -25,7 +26,7 @@ use std::time::{Duration, Instant};
 use engine_api::EngineError;
 
 use crate::files::failed;
-use crate::free_space::{FileSystem, show_freed_blocks};
+use crate::free_space::{FileSystem, free_bytes, show_freed_blocks};
 use crate::reclaim::{ALONE, BETWEEN_SLICES, ReclaimLock, reserve};
 
 /// The bounds of a step. Commits wait while one is read, written and synced.
@@ -158,10 +159,8 @@ impl<'t> Steps<'t> {
 
 /// Returns the free space, with the blocks that earlier overwrites have left.
 fn free_after_sync(path: &Path) -> Option<u64> {
-    if FileSystem::of(path).ok()?.is_copy_on_write {
-        show_freed_blocks(path);
-    }
-    Some(FileSystem::of(path).ok()?.free_bytes)
+    show_freed_blocks(&File::open(path).ok()?);
+    free_bytes(path)
 }
 
 #[cfg(test)]

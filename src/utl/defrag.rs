@@ -43,31 +43,22 @@ fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
     let (engine, disk) = (&*opened.engine, FileSystem::of(&opened.dir).ok());
     let room = disk.filter(|disk| disk.size_bytes > 0).map(|disk| disk.free_bytes);
     let estimate = engine.size().and_then(|size| defrag::estimate(engine, size)).map_err(failed)?;
-    let in_place = engine.in_place();
-    let copied = match in_place {
-        Some(_) if !estimate.copy_fits(room) => None,
-        // The estimate may be too low.
-        Some(_) => {
-            Some(engine.reclaim_alone()).filter(|it| !it.as_ref().is_err_and(defrag::lacks_room))
+    let shrink = |InPlace { erases, .. }| {
+        if disk.is_some_and(|it| it.is_copy_on_write || it.free_bytes < STEPS_BYTES) {
+            free_reserve(dir)?;
         }
-        None => Some(engine.reclaim_alone()),
+        let rest = if erases { String::new() } else { format!("; {}", defrag::NOT_ERASED) };
+        Ok::<_, OfflineError>((engine.shrink(true), format!(", in place{rest}")))
     };
-    let note = match in_place.filter(|_| copied.is_none()) {
-        Some(InPlace { erases: true, .. }) => ", in place".to_owned(),
-        Some(_) => format!(", in place; {}", defrag::NOT_ERASED),
-        None => String::new(),
+    let (reclaimed, note) = match engine.in_place() {
+        Some(in_place) if !estimate.copy_fits(room) => shrink(in_place)?,
+        in_place => match (engine.reclaim_alone(), in_place) {
+            // The estimate was too low.
+            (Err(error), Some(in_place)) if defrag::lacks_room(&error) => shrink(in_place)?,
+            (copied, _) => (copied, String::new()),
+        },
     };
-    let reclaimed = match copied {
-        Some(copied) => copied,
-        None => {
-            if disk.is_some_and(|it| it.is_copy_on_write || it.free_bytes < STEPS_BYTES) {
-                free_reserve(dir)?;
-            }
-            engine.shrink(true)
-        }
-    };
-    let reclaimed = reclaimed.map_err(failed)?;
-    let Reclaimed { before, after } = reclaimed;
+    let Reclaimed { before, after } = reclaimed.map_err(failed)?;
     // The message starts as etcdutl's does, because scripts wait for that text.
     Ok(format!(
         "finished defragmenting directory {} (engine {}): {}, {} before{note}",
