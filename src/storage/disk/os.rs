@@ -5,7 +5,7 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::UNIX_EPOCH;
+use std::time::Duration;
 
 use engine_shared::free_space::FileSystem;
 use engine_shared::{deferred_delete, write_back};
@@ -164,11 +164,15 @@ impl DiskFile for OsFile {
     }
 
     fn fingerprint(&self) -> Option<u64> {
-        let found = self.file.metadata().ok()?;
         // The creation time is included, because a copy that is unpacked in place of its original
         // often gets the same inode number.
-        let created = found.created().ok().and_then(|time| time.duration_since(UNIX_EPOCH).ok());
-        Some(found.ino().rotate_left(32) ^ created.unwrap_or_default().as_nanos() as u64)
+        let created = statx(&self.file, "", AtFlags::EMPTY_PATH, StatxFlags::BTIME)
+            .ok()
+            .filter(|found| found.stx_mask & StatxFlags::BTIME.bits() != 0)
+            .map(|found| found.stx_btime)
+            .and_then(|time| Some(Duration::new(time.tv_sec.try_into().ok()?, time.tv_nsec)));
+        let inode = self.file.metadata().ok()?.ino();
+        Some(inode.rotate_left(32) ^ created.unwrap_or_default().as_nanos() as u64)
     }
 
     fn data_end(&self) -> io::Result<u64> {
