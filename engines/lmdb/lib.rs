@@ -33,8 +33,8 @@
 //! - This build of LMDB accepts keys of up to 1982 bytes. `engine_shared::long_keys` describes how
 //!   longer keys are stored.
 //! - The file cannot outgrow `map-bytes` of address space, which is reserved on opening. The
-//!   default costs nothing on 64-bit Linux, where a process has 128 times as much. A commit that
-//!   exceeds the limit fails as on a full disk.
+//!   default costs nothing with 48 address bits. A process that lacks the space gets a smaller map.
+//!   A commit that exceeds the map fails as on a full disk.
 //! - An open view keeps the pages that later commits free from being reused, so the file grows
 //!   while a view is open. At most 8192 views can be open at once; the next view fails.
 //! - The engine's memory is the page cache. Mapped pages count towards the process's memory, and
@@ -115,7 +115,7 @@ pub const ABOUT: About = About {
             name: MAP_BYTES,
             kind: OptionKind::Number { min: 1 << 20, max: 1 << 46, unit: "bytes" },
             default: "1099511627776",
-            help: "address space to reserve: the file cannot outgrow it, and twice as much during reclaim",
+            help: "address space to reserve, or less if the process lacks it: the file cannot outgrow it",
         },
         OptionSpec {
             name: BUFFER_BYTES,

@@ -14,7 +14,7 @@ use engine_api::{Batch, EngineError, Op, Table, View, is_empty_range};
 use engine_shared::file_id::FileId;
 use engine_shared::files::{failed, private_file, remove_if_there};
 use engine_shared::free_space::explain_short_write;
-use engine_shared::mapping::Mapping;
+use engine_shared::mapping::{Mapping, can_reserve};
 use engine_shared::replace::own_like;
 use failpoint::failpoint;
 use heed::{
@@ -23,7 +23,7 @@ use heed::{
 };
 
 use crate::head::{Checkpoint, Meta};
-use crate::{KEY_BYTES_MAX, MAP_BYTES, corrupt};
+use crate::{KEY_BYTES_MAX, MAP_BYTES, MAP_STEP, corrupt};
 
 type Rows = Database<'static, heed::types::Bytes, heed::types::Bytes>;
 
@@ -61,7 +61,7 @@ const CHANGE_BYTES: u64 = 512;
 /// The settings for a data file.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Settings {
-    /// Address space to reserve, which the file cannot outgrow.
+    /// The most address space to reserve. The file cannot outgrow it.
     pub(crate) map_bytes: usize,
     pub(crate) read_ahead: bool,
 }
@@ -77,6 +77,19 @@ pub(crate) struct Store {
     mapping: Option<Mapping>,
     /// The number of commits that have started to write their meta page. See [`Store::read`].
     begun: AtomicU64,
+}
+
+/// Returns `wanted`, or less if the address space is too small for it, as with 39 address bits or
+/// `ulimit -v`. A smaller map leaves at least as much to a reclaim and to the heap. LMDB enlarges a
+/// map that is smaller than its file.
+fn map_that_fits(wanted: usize) -> usize {
+    if can_reserve(wanted) {
+        return wanted;
+    }
+    let halves = (1..usize::BITS).map(|shift| wanted >> shift);
+    let fitting =
+        halves.take_while(|bytes| *bytes >= MAP_STEP).find(|bytes| can_reserve(2 * bytes));
+    fitting.map_or(wanted, |bytes| bytes.next_multiple_of(MAP_STEP))
 }
 
 /// Returns the path of the lock file, which holds LMDB's reader table.
@@ -204,10 +217,8 @@ impl Store {
     fn over(path: &Path, settings: Settings) -> Result<Store, EngineError> {
         make_lock_file(path)?;
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
-        options
-            .map_size(settings.map_bytes)
-            .max_dbs(Table::ALL.len() as u32)
-            .max_readers(READERS_MAX);
+        let map_bytes = map_that_fits(settings.map_bytes);
+        options.map_size(map_bytes).max_dbs(Table::ALL.len() as u32).max_readers(READERS_MAX);
         // The engine makes commits durable itself; see the crate's documentation.
         let mut flags = EnvFlags::NO_SUB_DIR | EnvFlags::NO_SYNC;
         if !settings.read_ahead {
@@ -220,9 +231,8 @@ impl Store {
         let env = opened.map_err(|error| match error {
             heed::Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory => {
                 EngineError::Unusable(format!(
-                    "cannot reserve {} bytes of address space for {}: raise the process's limit (ulimit -v) or \
-                     lower the option {MAP_BYTES}",
-                    settings.map_bytes,
+                    "this process has too little address space to map {}: raise its limit \
+                     (ulimit -v, or LimitAS= under systemd)",
                     path.display()
                 ))
             }
@@ -450,7 +460,10 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
             path,
             io::Error::new(
                 io::ErrorKind::StorageFull,
-                format!("the file has reached the size of option {MAP_BYTES}"),
+                format!(
+                    "the file fills its map: raise the option {MAP_BYTES}, or the process's limit \
+                     of address space (ulimit -v)"
+                ),
             ),
         ),
         heed::Error::Mdb(

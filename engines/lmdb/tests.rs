@@ -518,23 +518,25 @@ fn reclaim_fails() {
 }
 
 #[test]
-fn too_little_address_space_is_told() {
-    let dir = tempfile::tempdir().unwrap();
-    in_a_limited_process("opening_lacks_address_space", "ulimit -v 4000000", dir.path());
-    assert_eq!(check_numbered(&open(dir.path()), "without a limit"), 1);
+fn a_small_address_space_gets_a_smaller_map() {
+    // The first is that of 39 address bits.
+    for kib in [512 << 20, 4_000_000] {
+        let dir = tempfile::tempdir().unwrap();
+        open(dir.path()).commit(&numbered(1), Durability::Durable).unwrap();
+        in_a_limited_process("opens_and_reclaims", &format!("ulimit -v {kib}"), dir.path());
+        assert_eq!(check_numbered(&open(dir.path()), "without a limit"), 4);
+    }
 }
 
 #[test]
-#[ignore = "started by too_little_address_space_is_told"]
-fn opening_lacks_address_space() {
+#[ignore = "started by a_small_address_space_gets_a_smaller_map"]
+fn opens_and_reclaims() {
     let Some(dir) = std::env::var_os(CHILD_DIR) else { return };
-    let dir = Path::new(&dir);
-    let error = error_of(dir);
-    assert!(matches!(error, EngineError::Unusable(_)), "{error:?}");
-    assert!(error.to_string().contains("1099511627776 bytes of address space"), "{error}");
-    assert!(error.to_string().contains("map-bytes"), "{error}");
-    let engine = Lmdb::open(dir, &options(&ABOUT, &[(MAP_BYTES, "1073741824")])).unwrap();
-    engine.commit(&numbered(1), Durability::Durable).unwrap();
+    let engine = open(Path::new(&dir));
+    for number in 2..=4 {
+        engine.reclaim().unwrap();
+        engine.commit(&numbered(number), Durability::Durable).unwrap();
+    }
 }
 
 #[test]

@@ -39,6 +39,16 @@ impl Mapping {
     }
 }
 
+/// Whether this process has `bytes` of unused address space in one piece.
+pub fn can_reserve(bytes: usize) -> bool {
+    let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS | libc::MAP_NORESERVE;
+    // SAFETY: the kernel chooses unused addresses, and nothing else learns of them.
+    unsafe {
+        let start = libc::mmap(std::ptr::null_mut(), bytes, libc::PROT_NONE, flags, -1, 0);
+        start != libc::MAP_FAILED && libc::munmap(start, bytes) == 0
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
