@@ -344,11 +344,12 @@ fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode 
 pub fn versions() -> String {
     format!(
         "etcd Version: {ETCD_VERSION}\nquorate Version: {}\netcd API Version: {ETCD_VERSION}\n\
-         Rust Version: {} or newer\nOS/Arch: {}/{}\n",
+         Rust Version: {} or newer\nOS/Arch: {}/{}\nGit SHA: {}\n",
         env!("CARGO_PKG_VERSION"),
         env!("CARGO_PKG_RUST_VERSION"),
         std::env::consts::OS,
         std::env::consts::ARCH,
+        env!("BUILD_COMMIT"),
     )
 }
 
