@@ -25,6 +25,7 @@ The manual is in `quorate-{version}-linux-{architecture}.tar.gz`: begin with `do
 def identity(release: Release) -> image.Identity:
     etcd = release.etcd_version
     return image.Identity(
+        file=f"etcd-v{etcd}",
         repository="localhost/etcd",
         # The forms of etcd's own registries, of Talos, and of kubeadm.
         tags=[f"v{etcd}", etcd, f"{etcd}-0"],
@@ -46,10 +47,7 @@ def tarball(release: Release, architecture: str, binary: bytes) -> Tree:
     return tree
 
 
-def packages(release: Release, architecture: str, binary: bytes, authorities: bytes | None) -> dict[str, bytes]:
-    """The files by their names. A program that needs glibc gets no image."""
+def packages(release: Release, architecture: str, binary: bytes) -> dict[str, bytes]:
+    """The tarball by its name."""
     name = f"etcd-v{release.etcd_version}-linux-{architecture}"
-    made = {f"{name}.tar.gz": gz(tarball(release, architecture, binary).tar(f"{name}/"), release.compression)}
-    if not release.glibc:
-        made[f"{name}-image.tar"] = image.image(release, identity(release), architecture, binary, authorities)
-    return made
+    return {f"{name}.tar.gz": gz(tarball(release, architecture, binary).tar(f"{name}/"), release.compression)}

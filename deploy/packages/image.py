@@ -1,6 +1,7 @@
 """A container image with nothing but the program.
 
-The file is an OCI layout, which skopeo and containerd read, and has the list that `docker load` and podman read.
+Each file is an OCI layout, which skopeo and containerd read. That of one architecture also has the list that
+`docker load` and podman read.
 """
 
 import hashlib
@@ -11,12 +12,15 @@ from archive import Tree, gz
 
 PROGRAMS = ["etcd", "etcdctl", "etcdutl"]
 DATA = "/var/lib/etcd"
+OCI = "application/vnd.oci.image"
 
 
 @dataclass(frozen=True)
 class Identity:
     """What the images of one release differ in."""
 
+    # The start of the archives' names.
+    file: str
     # With a registry's name, so that no client looks for the image at another.
     repository: str
     tags: list[str]
@@ -27,11 +31,12 @@ class Identity:
 
 
 def own(release) -> Identity:
-    return Identity("docker.io/library/quorate", [release.version], "quorate", [], "A replacement for etcd")
+    version = release.version
+    return Identity(f"quorate-{version}", "docker.io/library/quorate", [version], "quorate", [], "A replacement for etcd")
 
 
-def root(release, binary, authorities):
-    """The file system of the container."""
+def root(release, binary, extra):
+    """The file system of the container, with the `extra` files by their paths."""
     tree = Tree(release.time)
     tree.file("usr/local/bin/quorate", binary, 0o755)
     # With symbolic links, a program that is copied out of the image alone would dangle.
@@ -44,14 +49,48 @@ def root(release, binary, authorities):
     tree.file("etc/group", "root:x:0:\nnobody:x:65534:\n")
     # For runtimes that bring no such file.
     tree.file("etc/hosts", "127.0.0.1 localhost\n::1 localhost\n")
-    if authorities:
-        tree.file("etc/ssl/certs/ca-certificates.crt", authorities)
+    for name, text in {"LICENSE": release.licence(), **release.papers}.items():
+        tree.file(f"usr/share/doc/quorate/{name}", text)
+    for name, content in extra.items():
+        tree.file(name, content, 0o755 if content.startswith(b"\x7fELF") else 0o644)
     return tree
 
 
-def image(release, identity, architecture, binary, authorities):
-    """The bytes of the archive."""
-    layer = root(release, binary, authorities).tar()
+class Layer:
+    """The only layer, which all images of one architecture share."""
+
+    def __init__(self, release, binary: bytes, extra: dict[str, bytes]) -> None:
+        files = root(release, binary, extra).tar()
+        self.diff_id = f"sha256:{hashlib.sha256(files).hexdigest()}"
+        self.content = gz(files, release.compression)
+
+
+def image(release, identity: Identity, architecture: str, layer: Layer) -> bytes:
+    """The archive of one architecture."""
+    blobs = Blobs(release.time)
+    descriptor, manifest = add_manifest(blobs, release, identity, architecture, layer)
+    listed = {
+        "Config": path(manifest["config"]),
+        "RepoTags": [f"{identity.repository}:{tag}".removeprefix("docker.io/library/") for tag in identity.tags],
+        "Layers": [path(part) for part in manifest["layers"]],
+    }
+    blobs.tree.file("manifest.json", json.dumps([listed]))
+    return blobs.layout(identity, descriptor)
+
+
+def index(release, identity: Identity, layers: dict[str, Layer]) -> bytes:
+    """The archive in which each tag names an index of all architectures."""
+    blobs = Blobs(release.time)
+    manifests = [add_manifest(blobs, release, identity, *pair)[0] for pair in layers.items()]
+    return blobs.layout(identity, blobs.add(f"{OCI}.index.v1+json", index_of(manifests)))
+
+
+def index_of(manifests: list[dict]) -> bytes:
+    return json.dumps({"schemaVersion": 2, "mediaType": f"{OCI}.index.v1+json", "manifests": manifests}).encode()
+
+
+def add_manifest(blobs: "Blobs", release, identity: Identity, architecture: str, layer: Layer) -> tuple[dict, dict]:
+    """Adds the parts of an image. Returns the descriptor of its manifest, and the manifest."""
     config = {
         "created": release.date(),
         "architecture": architecture,
@@ -68,31 +107,17 @@ def image(release, identity, architecture, binary, authorities):
                 "org.opencontainers.image.licenses": "Apache-2.0",
             },
         },
-        "rootfs": {"type": "layers", "diff_ids": [f"sha256:{hashlib.sha256(layer).hexdigest()}"]},
+        "rootfs": {"type": "layers", "diff_ids": [layer.diff_id]},
         "history": [{"created": release.date(), "created_by": "scripts/package"}],
     }
-    blobs = Blobs(release.time)
-    kind = "application/vnd.oci.image"
-    config = blobs.add(f"{kind}.config.v1+json", json.dumps(config).encode())
-    layer = blobs.add(f"{kind}.layer.v1.tar+gzip", gz(layer, release.compression))
-    manifest = {"schemaVersion": 2, "mediaType": f"{kind}.manifest.v1+json", "config": config, "layers": [layer]}
-    manifest = blobs.add(manifest["mediaType"], json.dumps(manifest).encode())
-    manifest["platform"] = {"architecture": architecture, "os": "linux"}
-    names = {tag: f"{identity.repository}:{tag}" for tag in identity.tags}
-    manifests = [
-        {**manifest, "annotations": {"io.containerd.image.name": name, "org.opencontainers.image.ref.name": tag}}
-        for tag, name in names.items()
-    ]
-    index = {"schemaVersion": 2, "mediaType": f"{kind}.index.v1+json", "manifests": manifests}
-    listed = {
-        "Config": path(config),
-        "RepoTags": [name.removeprefix("docker.io/library/") for name in names.values()],
-        "Layers": [path(layer)],
+    manifest = {
+        "schemaVersion": 2,
+        "mediaType": f"{OCI}.manifest.v1+json",
+        "config": blobs.add(f"{OCI}.config.v1+json", json.dumps(config).encode()),
+        "layers": [blobs.add(f"{OCI}.layer.v1.tar+gzip", layer.content)],
     }
-    blobs.tree.file("oci-layout", json.dumps({"imageLayoutVersion": "1.0.0"}))
-    blobs.tree.file("index.json", json.dumps(index))
-    blobs.tree.file("manifest.json", json.dumps([listed]))
-    return blobs.tree.tar()
+    descriptor = blobs.add(manifest["mediaType"], json.dumps(manifest).encode())
+    return descriptor | {"platform": {"architecture": architecture, "os": "linux"}}, manifest
 
 
 class Blobs:
@@ -110,6 +135,16 @@ class Blobs:
         }
         self.tree.file(path(descriptor), content)
         return descriptor
+
+    def layout(self, identity: Identity, descriptor: dict) -> bytes:
+        """The bytes of an archive in which all tags name `descriptor`."""
+        names = [
+            {"io.containerd.image.name": f"{identity.repository}:{tag}", "org.opencontainers.image.ref.name": tag}
+            for tag in identity.tags
+        ]
+        self.tree.file("oci-layout", json.dumps({"imageLayoutVersion": "1.0.0"}))
+        self.tree.file("index.json", index_of([descriptor | {"annotations": name} for name in names]))
+        return self.tree.tar()
 
 
 def path(descriptor):

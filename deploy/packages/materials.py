@@ -24,6 +24,10 @@ def cargo(*args):
     return told.stdout
 
 
+def rustc(*args: str) -> str:
+    return subprocess.run([os.environ.get("RUSTC", "rustc"), *args], stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
 def linked(targets):
     """Name and version of every package in the program, on any of the targets."""
     packages = set()
@@ -46,14 +50,17 @@ def described(targets):
 
 def standard_libraries(targets):
     """What the compilers link in, described like Cargo's packages."""
-    rustc = subprocess.run([os.environ.get("RUSTC", "rustc"), "--version"], stdout=subprocess.PIPE, text=True, check=True)
     # Of its two licences, the repository has a copy of one.
-    libraries = [library("rust-std", rustc.stdout.split()[1], "MIT OR Apache-2.0", REPOSITORY)]
-    zig = importlib.util.find_spec("ziglang")
-    if zig and any(target.endswith("musl") for target in targets):
-        musl = Path(zig.origin).parent / "lib/libc/musl"
-        version = re.search(r'"(.*)"', (musl / "src/internal/version.h").read_text())[1]
-        libraries.append(library("musl", version, "MIT", musl))
+    libraries = [library("rust-std", rustc("--version").split()[1], "MIT OR Apache-2.0", REPOSITORY)]
+    static = [target for target in targets if target.endswith("musl")]
+    if static:
+        # Rust's targets bring both without their licences. Zig has the same projects' sources.
+        sources = Path(importlib.util.find_spec("ziglang").origin).parent / "lib"
+        archive = Path(rustc("--print", "target-libdir", "--target", static[0]).strip(), "self-contained/libc.a")
+        musl = re.search(rb"\0(1\.\d\.\d+)\0", archive.read_bytes())[1].decode()
+        llvm = re.search(r"LLVM version: (.*)", rustc("--version", "--verbose"))[1]
+        libraries.append(library("musl", musl, "MIT", sources / "libc/musl"))
+        libraries.append(library("llvm-libunwind", llvm, "Apache-2.0 WITH LLVM-exception", sources / "libunwind"))
     return libraries
 
 

@@ -18,7 +18,8 @@ use serde::{Deserialize, Deserializer};
 pub use self::fields::{FieldChange, changed_fields};
 pub(crate) use self::frame::inflated_bytes;
 use self::frame::unpacked;
-pub(crate) use self::namespace::{Filled, is_namespace};
+pub(crate) use self::namespace::Filled;
+pub use self::namespace::is_namespace;
 
 const PROTOBUF: &[u8] = b"k8s\0";
 /// The tag "self-described CBOR".
@@ -125,11 +126,11 @@ fn is_encrypted(value: &[u8]) -> bool {
 }
 
 /// Whether the value is encrypted, or compressed in a way that cannot be read.
-pub(crate) fn is_opaque(value: &[u8]) -> bool {
+pub fn is_opaque(value: &[u8]) -> bool {
     is_encrypted(value) || unpacked(value).is_none()
 }
 
-pub(crate) fn uid(value: &[u8]) -> Option<String> {
+pub fn uid(value: &[u8]) -> Option<String> {
     let value = unpacked(value)?;
     match value.strip_prefix(PROTOBUF) {
         Some(envelope) => ProtobufValue::decode(envelope).ok()?.object?.metadata?.uid,
@@ -172,7 +173,7 @@ pub fn is_secret(key: &[u8], value: &[u8]) -> bool {
 }
 
 /// Whether the value is an object with a `deletionTimestamp`.
-pub(crate) fn is_marked(key: &[u8], value: &[u8]) -> bool {
+pub fn is_marked(key: &[u8], value: &[u8]) -> bool {
     let Some(object) = unpacked(value) else { return false };
     if let Some(envelope) = object.strip_prefix(PROTOBUF) {
         let metadata = ProtobufValue::decode(envelope).ok().and_then(|it| it.object?.metadata);
@@ -184,7 +185,7 @@ pub(crate) fn is_marked(key: &[u8], value: &[u8]) -> bool {
 
 /// Returns the kind with its group, as kubectl writes them, or `None` if the value is not a
 /// Kubernetes object.
-pub(crate) fn kind(pair: &KeyValue) -> Option<String> {
+pub fn kind(pair: &KeyValue) -> Option<String> {
     let value = &pair.value[..];
     let name = if is_encrypted(value) {
         format!("{} (encrypted)", resource(&pair.key)?)

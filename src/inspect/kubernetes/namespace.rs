@@ -11,7 +11,7 @@ fn split(key: &[u8]) -> Option<(&[u8], &[u8])> {
 }
 
 /// Whether the value is a Namespace. One that cannot be read is known by its key alone.
-pub(crate) fn is_namespace(key: &[u8], value: &[u8]) -> bool {
+pub fn is_namespace(key: &[u8], value: &[u8]) -> bool {
     split(key).is_some_and(|(directory, _)| directory.ends_with(b"/namespaces"))
         && (is_opaque(value) || type_meta(value).is_some_and(|it| it.kind == "Namespace"))
 }

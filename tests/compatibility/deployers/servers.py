@@ -104,7 +104,7 @@ def install_quorate(source: Path, with_tarball: bool) -> None:
     packages = SHARED / "packages"
     packages.mkdir()
     release, program = releases.Release(papers=packages, glibc=None, compression=0), source.read_bytes()
-    made = image.image(release, as_etcd.identity(release), ARCHITECTURE, program, None)
+    made = image.image(release, as_etcd.identity(release), ARCHITECTURE, image.Layer(release, program, {}))
     (packages / f"{FOLDER}-image.tar").write_bytes(made)
     if with_tarball:
         made = as_etcd.tarball(release, ARCHITECTURE, program).tar(f"{FOLDER}/")
