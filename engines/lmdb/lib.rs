@@ -174,9 +174,9 @@ impl Lmdb {
     /// Opens the engine in `dir`, which is created if it is absent.
     ///
     /// # Errors
-    /// `Unusable` if another process has the directory open, another version wrote it, or the
-    /// address space is too small. `Corrupt` if a file is missing, damaged or another program's.
-    /// `Io` if a system call fails. Each error names the file.
+    /// `Unusable` if another process has the directory open, or another version wrote it.
+    /// `Corrupt` if a file is missing, damaged or another program's. `Io` if a system call fails,
+    /// or the address space is too small. Each error names the file.
     pub fn open(dir: &Path, options: &Options) -> Result<Lmdb, EngineError> {
         create_dir(dir)?;
         restrict(dir)?;

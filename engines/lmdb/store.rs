@@ -79,17 +79,20 @@ pub(crate) struct Store {
     begun: AtomicU64,
 }
 
-/// Returns `wanted`, or less if the address space is too small for it, as with 39 address bits or
-/// `ulimit -v`. A smaller map leaves at least as much to a reclaim and to the heap. LMDB enlarges a
-/// map that is smaller than its file.
-fn map_that_fits(wanted: usize) -> usize {
-    if can_reserve(wanted) {
+/// Returns `wanted`, or less if that `fits` no gap in the address space, as with 39 address bits
+/// or `ulimit -v`. A smaller map leaves as much again to a reclaim and to the heap, unless a file
+/// of `file_bytes` could then not grow by a quarter.
+pub(crate) fn map_that_fits(
+    wanted: usize,
+    file_bytes: usize,
+    fits: impl Fn(usize) -> bool,
+) -> usize {
+    if fits(wanted) {
         return wanted;
     }
-    let halves = (1..usize::BITS).map(|shift| wanted >> shift);
-    let fitting =
-        halves.take_while(|bytes| *bytes >= MAP_STEP).find(|bytes| can_reserve(2 * bytes));
-    fitting.map_or(wanted, |bytes| bytes.next_multiple_of(MAP_STEP))
+    let half = (1..usize::BITS).map(|shift| wanted >> shift).find(|bytes| fits(2 * bytes));
+    let least = (file_bytes + file_bytes / 4).max(MAP_STEP);
+    half.unwrap_or(0).max(least).next_multiple_of(MAP_STEP).min(wanted)
 }
 
 /// Returns the path of the lock file, which holds LMDB's reader table.
@@ -217,7 +220,8 @@ impl Store {
     fn over(path: &Path, settings: Settings) -> Result<Store, EngineError> {
         make_lock_file(path)?;
         let mut options = EnvOpenOptions::new().read_txn_without_tls();
-        let map_bytes = map_that_fits(settings.map_bytes);
+        let file_bytes = fs::metadata(path).map_or(0, |found| found.len() as usize);
+        let map_bytes = map_that_fits(settings.map_bytes, file_bytes, can_reserve);
         options.map_size(map_bytes).max_dbs(Table::ALL.len() as u32).max_readers(READERS_MAX);
         // The engine makes commits durable itself; see the crate's documentation.
         let mut flags = EnvFlags::NO_SUB_DIR | EnvFlags::NO_SYNC;
@@ -230,11 +234,13 @@ impl Store {
         let opened = unsafe { options.flags(flags).open(path) };
         let env = opened.map_err(|error| match error {
             heed::Error::Io(error) if error.kind() == io::ErrorKind::OutOfMemory => {
-                EngineError::Unusable(format!(
-                    "this process has too little address space to map {}: raise its limit \
-                     (ulimit -v, or LimitAS= under systemd)",
+                // As an error of the system, it is never taken for damage.
+                let what = format!(
+                    "reserve {map_bytes} bytes of address space for {} (raise ulimit -v, or \
+                     LimitAS= under systemd)",
                     path.display()
-                ))
+                );
+                EngineError::Io { what, source: error }
             }
             other => translate("open", path, other),
         })?;
@@ -461,8 +467,8 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
             io::Error::new(
                 io::ErrorKind::StorageFull,
                 format!(
-                    "the file fills its map: raise the option {MAP_BYTES}, or the process's limit \
-                     of address space (ulimit -v)"
+                    "the file fills its map: raise the option {MAP_BYTES}, or restart with more \
+                     address space if that is limited (ulimit -v)"
                 ),
             ),
         ),

@@ -518,6 +518,15 @@ fn reclaim_fails() {
 }
 
 #[test]
+fn a_smaller_map_has_room_for_its_file() {
+    const GIB: usize = 1 << 30;
+    let map = |file, space| store::map_that_fits(1024 * GIB, file, |bytes| bytes <= space);
+    assert_eq!(map(GIB, 2000 * GIB), 1024 * GIB);
+    assert_eq!(map(GIB, 500 * GIB), 128 * GIB);
+    assert_eq!(map(2 * GIB, 3 * GIB), 5 * GIB / 2);
+}
+
+#[test]
 fn a_small_address_space_gets_a_smaller_map() {
     // The first is that of 39 address bits.
     for kib in [512 << 20, 4_000_000] {

@@ -59,7 +59,7 @@ impl Report {
     }
 
     /// Reports an engine error as damage. If this process or machine is the cause (permissions,
-    /// resources, a format that it does not know), returns the error instead.
+    /// resources), returns the error instead.
     fn problem_unless_local(
         &mut self,
         error: OfflineError,
@@ -67,8 +67,7 @@ impl Report {
     ) -> Result<(), OfflineError> {
         use libc::{EACCES, EDQUOT, EMFILE, ENOMEM, ENOSPC, EPERM, EROFS};
         let code = match &error {
-            OfflineError::Interrupted
-            | OfflineError::Engine { source: EngineError::Unusable(_), .. } => return Err(error),
+            OfflineError::Interrupted => return Err(error),
             OfflineError::File(error) => error.source.raw_os_error(),
             OfflineError::Engine { source: EngineError::Io { source, .. }, .. }
             | OfflineError::Rows { source: EngineError::Io { source, .. }, .. } => {
