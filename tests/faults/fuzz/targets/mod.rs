@@ -12,10 +12,12 @@ mod chain;
 mod config;
 mod dns;
 mod grpc;
+mod head_last;
 mod heap;
 mod http;
 mod input;
 mod json;
+mod kubernetes;
 mod marks;
 mod peer;
 mod raft;
@@ -37,8 +39,10 @@ pub use chain::chain;
 pub use config::{config_file, config_words, limits_file};
 pub use dns::dns_config;
 pub use grpc::{grpc_frames, grpc_response, grpc_timeout};
+pub use head_last::head_last;
 pub use http::http2;
 pub use json::json;
+pub use kubernetes::kubernetes;
 pub use marks::{
     compressed_row, fjall_journal, fjall_mark, lmdb_head, redb_pointer, row_checksums,
 };
