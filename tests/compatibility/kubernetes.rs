@@ -10,7 +10,7 @@ use crate::kit::apiserver::{ApiServer, Watch, version};
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::manual;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
@@ -134,7 +134,7 @@ fn a_deleted_crd_comes_back_with_its_objects() {
         let api = ApiServer::start(&cluster, &deck, &["--etcd-compaction-interval=0"]).await;
         let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
         let ctl = |line: String| -> Value {
-            let mut command = Command::new(BINARY);
+            let mut command = Command::new(binary());
             command.env_clear().args(["ctl", "-wjson"]).args(ctl_timeouts());
             command.arg(format!("--endpoints=https://127.0.0.1:{}", cluster.client_ports()[0]));
             let output =
@@ -236,7 +236,7 @@ fn a_deleted_namespace_comes_back_with_its_objects() {
         let files = deck.write(&deck.signer.issue(&Leaf::client("root")), "root");
         let port = cluster.client_ports()[0];
         let flags = [shows(&deck.ca, &files), ctl_timeouts().into()].concat().join(" ");
-        let ctl = format!("{BINARY} ctl --endpoints=https://127.0.0.1:{port} {flags}");
+        let ctl = format!("{} ctl --endpoints=https://127.0.0.1:{port} {flags}", binary());
         let shell = |line: &str| {
             let mut command = Command::new("sh");
             command.env_clear().env("PATH", std::env::var_os("PATH").unwrap());

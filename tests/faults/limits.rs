@@ -2,7 +2,7 @@
 //! messages that are too deep or too large. The tests use raw sockets for bytes that a well-behaved
 //! client would not send, and h2 where the response matters.
 
-use crate::kit::process::{BINARY, Daemon, Setup, wait_for};
+use crate::kit::process::{Daemon, Setup, binary, wait_for};
 use crate::kit::raw;
 use std::collections::HashMap;
 use std::io::{ErrorKind, Read, Write};
@@ -18,7 +18,7 @@ use raw::*;
 /// on them.
 fn programs() -> Vec<String> {
     let etcd = needs::Need::Etcd34.is_met().then(|| needs::path("etcd").display().to_string());
-    [BINARY.to_owned()].into_iter().chain(etcd).collect()
+    [binary().to_owned()].into_iter().chain(etcd).collect()
 }
 
 #[test]
@@ -62,7 +62,7 @@ fn pings_with_a_stream_may_come_as_often_as_configured() {
 /// etcd allows an idle client one ping in two hours.
 #[test]
 fn an_idle_client_may_ping_as_often_as_a_busy_one() {
-    ping_at_the_limit(BINARY, false);
+    ping_at_the_limit(binary(), false);
 }
 
 #[test]

@@ -19,6 +19,7 @@ use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{self, RecoveredWal};
 
 use crate::kit::deadlines::ctl_timeouts;
+use crate::kit::process::binary;
 use crate::kit::process::{Setup, wait_for};
 use crate::kit::{Process, ports};
 
@@ -572,7 +573,7 @@ impl Local {
             let ports: Vec<String> = ports.iter().map(|at| at.port().to_string()).collect();
             ports.join(",")
         };
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(binary());
         command
             .env_clear()
             // What a member is given is not to be shadowed.
@@ -690,7 +691,7 @@ fn the_samples_form_a_cluster_to_which_a_member_returns_without_an_election() {
         text += "election-timeout: 10000\n";
         let file = temp.path().join(format!("member-{n}.yml"));
         std::fs::write(&file, text).unwrap();
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(binary());
         command.env_clear().current_dir(temp.path()).arg("--config-file").arg(file);
         Process::capture(&mut command)
     };

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 
 use crate::kit::manual::command;
 use crate::kit::peers;
-use crate::kit::process::{BINARY, Client, Daemon, Setup, http, runtime, wait_for};
+use crate::kit::process::{Client, Daemon, Setup, binary, http, runtime, wait_for};
 
 /// An etcd of Debian or of `scripts/peers`, with `args`.
 pub fn etcd(program: &str, dir: &Setup, name: &str, args: &[String]) -> Daemon {
@@ -272,7 +272,7 @@ fn members_find_each_other_in_dns() {
     let temp = tempfile::tempdir().unwrap();
     let output = Command::new("unshare")
         .args(["-r", "-n", "-m", "bash", "-c", NAMESPACE])
-        .env("QUORATE", BINARY)
+        .env("QUORATE", binary())
         .current_dir(temp.path())
         .output()
         .unwrap();

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 
 /// Starts a member on 127.0.0.2, and a DNS server that knows it as `m.dc1.test`. Nothing listens on
 /// 127.0.0.9.
@@ -33,7 +33,7 @@ fn run(script: &str) {
     let dir = tempfile::tempdir().unwrap();
     let output = Command::new("unshare")
         .args(["-r", "-n", "-m", "bash", "-c", &format!("{SETUP}{script}")])
-        .env("QUORATE", BINARY)
+        .env("QUORATE", binary())
         .env("TIMEOUT", launcher::TIMEOUT.as_secs().to_string())
         .current_dir(dir.path())
         .output()

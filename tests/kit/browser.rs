@@ -23,7 +23,7 @@ use tokio_tungstenite::tungstenite::{Error, Message};
 use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::login::password;
-use crate::kit::process::{BINARY, TIMEOUT};
+use crate::kit::process::{TIMEOUT, binary};
 use crate::kit::rig::secure::Connector;
 
 pub fn b64(bytes: impl AsRef<[u8]>) -> String {
@@ -42,7 +42,7 @@ pub fn texts(rows: &Value, field: &str) -> Vec<String> {
 }
 
 pub fn command(flags: &[String]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     // No timing may decide a test.
     command.env_clear().arg("console").args(ctl_timeouts()).args(flags);
     command

@@ -1,5 +1,6 @@
 //! Locates real etcd releases, which `scripts/peers` builds if Go is installed.
 
+use crate::kit::process::binary;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,7 +29,7 @@ pub fn followed() -> Option<&'static Path> {
 /// etcdctl of the followed release, or else Quorate, which the caller runs under that name. The
 /// comparison then counts as skipped, but the test still checks the values that it spells out.
 pub fn etcdctl() -> PathBuf {
-    followed().map_or(env!("CARGO_BIN_EXE_quorate").into(), |folder| folder.join("etcdctl"))
+    followed().map_or(binary().into(), |folder| folder.join("etcdctl"))
 }
 
 /// The alerts that etcd 3.7 publishes, as Prometheus reads them. `None`, and a recorded skip, where
@@ -69,7 +70,7 @@ fn no_other_release_stands_in_for_the_followed_one() {
     const NOWHERE: &str = "/nonexistent";
     if built() == Path::new(NOWHERE) {
         assert_eq!((Kind::judge(), and_etcd(&[])), (Kind::Memory, vec![]));
-        assert_eq!(etcdctl(), Path::new(env!("CARGO_BIN_EXE_quorate")));
+        assert_eq!(etcdctl(), Path::new(binary()));
         return;
     }
     let mut child = Command::new(env::current_exe().unwrap());

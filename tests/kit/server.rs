@@ -11,7 +11,7 @@ use tempfile::TempDir;
 
 use crate::kit::login::CHEAP;
 use crate::kit::peers;
-use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::process::{Daemon, Setup, binary};
 use crate::kit::rig::wait_for;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
@@ -56,7 +56,7 @@ impl Kind {
     /// The program that a member of this kind runs.
     pub fn program(self) -> PathBuf {
         match self {
-            Kind::Redb | Kind::Memory => BINARY.into(),
+            Kind::Redb | Kind::Memory => binary().into(),
             Kind::Etcd => {
                 peers::followed().expect("`judge` answers it only if it is built").join("etcd")
             }

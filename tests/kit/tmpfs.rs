@@ -55,7 +55,7 @@ impl Tmpfs {
     }
 
     fn mount_image(at: &Path, megabytes: u64, mkfs: &'static str, flags: &[&str]) -> Option<Self> {
-        if !(Need::Full.is_met() && Need::Program(mkfs).is_met()) {
+        if !(Need::Mounts.is_met() && Need::Program(mkfs).is_met()) {
             return None;
         }
         // The loop device and this value keep the file, so it needs its name only for the mount.
@@ -70,15 +70,11 @@ impl Tmpfs {
 
     fn mount_with(at: &Path, args: &[&str]) -> Option<Self> {
         std::fs::create_dir_all(at).unwrap();
-        // A test that is killed leaves its mount behind.
-        if !(Need::Full.is_met() && Need::Program("mount").is_met()) {
+        if !Need::Mounts.is_met() {
             return None;
         }
-        let mounted = Command::new("mount").args(args).arg(at).output();
-        if !mounted.unwrap().status.success() {
-            needs::forbidden("this user may not mount this file system");
-            return None;
-        }
+        let mounted = Command::new("mount").args(args).arg(at).output().unwrap();
+        assert!(mounted.status.success(), "mount {args:?}: {mounted:?}");
         MOUNTS.set(MOUNTS.get() + 1);
         Some(Tmpfs { at: at.to_path_buf(), image: None })
     }

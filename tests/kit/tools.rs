@@ -5,6 +5,7 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+use crate::kit::process::binary;
 use needs::Need;
 
 pub fn etcd() -> PathBuf {
@@ -24,7 +25,7 @@ pub fn path() -> String {
 pub fn path_with(etcdctl: &Path) -> String {
     let folder = |program: &Path| program.parent().expect("a folder").display().to_string();
     let rest = std::env::var("PATH").unwrap_or_default();
-    format!("{}:{}:{rest}", folder(env!("CARGO_BIN_EXE_quorate").as_ref()), folder(etcdctl))
+    format!("{}:{}:{rest}", folder(binary().as_ref()), folder(etcdctl))
 }
 
 fn installed_or_own(name: &str) -> PathBuf {
@@ -33,7 +34,7 @@ fn installed_or_own(name: &str) -> PathBuf {
 
 /// Quorate under the name of one of etcd's programs.
 pub fn own(name: &str) -> PathBuf {
-    let links = Path::new(env!("CARGO_BIN_EXE_quorate")).with_file_name("links");
+    let links = Path::new(binary()).with_file_name("links");
     std::fs::create_dir_all(&links).unwrap();
     let link = links.join(name);
     if let Err(error) = std::os::unix::fs::symlink("../quorate", &link) {

@@ -52,6 +52,8 @@ pub enum Need {
     Namespaces(&'static str),
     /// Consent to use root's privileges outside the test's own files and processes.
     Full,
+    /// The right to mount file systems, in a full run.
+    Mounts,
     /// Consent to download and run the code of client libraries.
     ClientLibraries,
 }
@@ -135,6 +137,17 @@ impl Need {
                 is_set("TEST_FULL"),
                 "file systems are mounted only by scripts/test --full, as root",
             ),
+            Need::Mounts => {
+                // A test that is killed leaves its mounts behind.
+                Need::Full.probe()?;
+                Need::Program("mount").probe()?;
+                Need::Program("unshare").probe()?;
+                // This takes the same capability as a mount, and changes nothing.
+                let why = "this user may not mount file systems".to_owned();
+                prints("unshare", &["--mount", "true"], "")
+                    .then_some(())
+                    .ok_or(Reason::Forbidden(why))
+            }
             Need::ClientLibraries => {
                 demand(!is_set("QUORATE_SKIP_CLIENTS"), "QUORATE_SKIP_CLIENTS=1 is set")?;
                 // SAFETY: the call has no arguments and cannot fail.
@@ -166,7 +179,8 @@ pub fn missing(why: &str) {
     record("missing", why);
 }
 
-/// Records a skip because the kernel refuses or lacks something.
+/// Records a skip because the kernel refuses or lacks something. It fails `scripts/test --full`,
+/// unless `scripts/testing/accepted-skips` lists `why`.
 #[track_caller]
 pub fn forbidden(why: &str) {
     record("forbidden", why);

@@ -20,7 +20,7 @@ use quorate_core::cluster::membership::member_id;
 
 use crate::kit::Process;
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, http, wait_for};
+use crate::kit::process::{binary, http, wait_for};
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
 
@@ -119,7 +119,7 @@ impl Shell {
         let (home, output) = (temp.join("home"), temp.join("output"));
         fs::create_dir(&home).unwrap();
         let file = File::options().create(true).append(true).open(&output).unwrap();
-        let programs = Path::new(BINARY).parent().unwrap().display();
+        let programs = Path::new(binary()).parent().unwrap().display();
         let timeout = format!("{}s", launcher::TIMEOUT.as_secs());
         let mut bash = Command::new(needs::path("bash"));
         bash.env_clear()

@@ -20,6 +20,7 @@ use crate::kit::ctl;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers;
 use crate::kit::ports::free_port;
+use crate::kit::process::binary;
 use crate::kit::server::{Kind, Member};
 
 /// Every format, and the formats that `--hex` changes.
@@ -63,7 +64,7 @@ impl Side {
 /// Ours and etcdctl, each with a new member.
 async fn sides() -> [Side; 2] {
     let theirs = peers::etcdctl();
-    let ours = env!("CARGO_BIN_EXE_quorate").into();
+    let ours = binary().into();
     // Nobody listens there: a single member calls no other. The id of a member follows from this
     // address.
     let peer = format!("http://127.0.0.1:{}", free_port());

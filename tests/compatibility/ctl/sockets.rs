@@ -11,11 +11,12 @@ use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::peers;
 use crate::kit::process::Setup;
+use crate::kit::process::binary;
 
 /// What ours and etcdctl print, how they end, and their error. They run in the folder `dir`.
 fn both(dir: &Path, args: &[String]) -> [(String, Option<i32>, Option<String>); 2] {
     let theirs = peers::etcdctl();
-    ctl::both(&[env!("CARGO_BIN_EXE_quorate").into(), theirs], |program| {
+    ctl::both(&[binary().into(), theirs], |program| {
         let mut command = Command::new(program);
         command.arg0("etcdctl").env_clear().current_dir(dir);
         command.args(args);

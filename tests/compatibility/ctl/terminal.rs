@@ -8,10 +8,11 @@ use std::process::Stdio;
 use super::{Side, error};
 use crate::kit::Process;
 use crate::kit::ports::free_port;
+use crate::kit::process::binary;
 use crate::kit::server::{Kind, Member};
 
 async fn side() -> Side {
-    let program = env!("CARGO_BIN_EXE_quorate").into();
+    let program = binary().into();
     Side { member: Member::start(Kind::Memory).await, program }
 }
 

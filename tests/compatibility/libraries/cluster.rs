@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use tempfile::TempDir;
 
 use crate::kit::login::CHEAP;
-use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::process::{Daemon, Setup, binary};
 use crate::kit::rig::program::Program;
 
 /// A running cluster; it ends with this value.
@@ -24,7 +24,7 @@ impl Cluster {
     pub fn start(program: Program) -> Cluster {
         // The suites log in again and again, within the seconds that their libraries give.
         let flags = [&["--logger=zap"][..], &CHEAP].concat();
-        let path = if program == Program::Etcd { needs::path("etcd") } else { BINARY.into() };
+        let path = if program == Program::Etcd { needs::path("etcd") } else { binary().into() };
         let setups: [Setup; MEMBERS] = std::array::from_fn(|n| Setup {
             name: format!("pifpaf{n}"),
             ..Setup::of(&path, &flags)

@@ -152,7 +152,7 @@ fn an_engine_that_crashes_its_reader_ends_each_command_with_advice() {
     let place = fs::read(&file).unwrap().windows(50).rposition(|window| window == [b'n'; 50]);
     change(&file, place.unwrap() / 4096 * 4096, &[0; 4096]);
     let link = setup.temp.path().join("etcdutl");
-    std::os::unix::fs::symlink(super::BINARY, &link).unwrap();
+    std::os::unix::fs::symlink(super::binary(), &link).unwrap();
     let output = std::process::Command::new(link).args(["check", data]).output().unwrap();
     assert!(text(&output.stdout).contains(str(&setup.engine_dir())), "{output:?}");
     assert_eq!((output.status.code(), &*text(&output.stderr)), (Some(1), ""));

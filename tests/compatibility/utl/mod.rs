@@ -15,11 +15,11 @@ use std::process::{Command, Output, Stdio};
 use engine_built_in::{ALL, BuiltIn};
 use quorate_proto::etcdserverpb as pb;
 
-use crate::kit::process::{BINARY, Client, Setup, runtime};
+use crate::kit::process::{Client, Setup, binary, runtime};
 
 /// The binary, with nothing of this process's environment.
 fn utl(args: &[&str]) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_clear().arg("utl").args(args).stdin(Stdio::null());
     command.stdout(Stdio::piped()).stderr(Stdio::piped());
     command

@@ -9,7 +9,7 @@ use engine_built_in::{DEFAULT, names};
 use quorate_storage::offline::directory::target::RESTORING;
 
 use super::{KEYS, done, persistent, saved, str, text, utl, with_engine, written};
-use crate::kit::process::{BINARY, Setup, files, limit_file_bytes, runtime};
+use crate::kit::process::{Setup, binary, files, limit_file_bytes, runtime};
 use crate::kit::tmpfs::Tmpfs;
 
 /// Restores for a setup, whose flags it repeats.
@@ -261,7 +261,7 @@ fn links_are_the_tools_of_etcd() {
         ("etcd-dump-logs", &["-entry-type", "ConfigChange", data], "Snapshot:\nempty\n"),
     ] {
         let link = setup.temp.path().join(name);
-        std::os::unix::fs::symlink(BINARY, &link).unwrap();
+        std::os::unix::fs::symlink(binary(), &link).unwrap();
         let output = Command::new(&link).env_clear().args(args).output().unwrap();
         assert!(output.status.success(), "{}", text(&output.stderr));
         let printed = text(&output.stdout);

@@ -10,7 +10,7 @@ use quorate_proto::raftpb;
 use super::member::{Call, Member, Program};
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers::release;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 
 /// The whole tree, without the seconds that are left of a TTL.
 fn tree(member: &Member) -> String {
@@ -132,7 +132,7 @@ fn a_converted_directory_has_the_keys_as_well() {
     let data = dir.path().join("data");
     let old = dir.path().join("old");
     std::fs::rename(&data, &old).unwrap();
-    let mut convert = Command::new(BINARY);
+    let mut convert = Command::new(binary());
     convert.args(["utl", "engine", "convert", "--engine=redb", "--from-dir"]).arg(old);
     let output = convert.arg("--to-dir").arg(data).output().unwrap();
     assert!(output.status.success(), "{output:?}");

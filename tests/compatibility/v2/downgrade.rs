@@ -4,12 +4,12 @@ use std::process::Command;
 
 use super::member::{Call, Member, Program};
 use crate::kit::deadlines::ctl_timeouts;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 
 /// Runs `quorate ctl downgrade`. Returns whether it succeeded, and all its output.
 fn downgrade(member: &Member, args: &[&str]) -> (bool, String) {
     let endpoint = format!("--endpoints={}", member.client);
-    let output = Command::new(BINARY)
+    let output = Command::new(binary())
         .args(["ctl", &endpoint, "downgrade"])
         .args(ctl_timeouts())
         .args(args)

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde_json::Value as Json;
 
-use crate::kit::process::{BINARY, Daemon, Setup, TIMEOUT, wait_for};
+use crate::kit::process::{Daemon, Setup, TIMEOUT, binary, wait_for};
 
 /// A request.
 #[derive(Clone, PartialEq, Debug)]
@@ -195,7 +195,7 @@ impl Member {
 
     pub fn run(&mut self) {
         self.setup.program = match &self.program {
-            Program::Quorate => BINARY.into(),
+            Program::Quorate => binary().into(),
             Program::Etcd(path) => path.clone(),
         };
         self.setup.args = [&["--logger=zap".to_owned()], &self.flags[..]].concat();

@@ -13,7 +13,7 @@ use crate::features::proxy::Front;
 use crate::kit::deadlines::{ATTEMPT, TIMEOUT, ctl_timeouts};
 use crate::kit::deck::{Deck, shows};
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, wait_for};
+use crate::kit::process::{binary, wait_for};
 use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -33,7 +33,7 @@ impl Ctl {
     }
 
     fn run(&self, line: &str) -> Output {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().arg("ctl").args(ctl_timeouts());
         command.args(&self.0).args(line.split(' ')).output().unwrap()
     }
@@ -174,7 +174,7 @@ fn v2_counts_its_own_users_and_its_events() {
             "-u root:r ls /dir",
             "-u root:r watch --after-index=1 /dir/k",
         ] {
-            let mut command = Command::new(BINARY);
+            let mut command = Command::new(binary());
             command.env_clear().env("ETCDCTL_API", "2").arg("ctl");
             // On a busy machine, a password's hash takes longer than the default of 2 s.
             command.args(["timeout", "total-timeout"].map(|flag| format!("--{flag}={TIMEOUT:?}")));

@@ -1,13 +1,11 @@
 //! Repeatedly destroys the disks of three members under load at a random moment, and restores the
 //! cluster from its backup.
 //!
-//! `BACKUP_ROUNDS`, `BACKUP_RATE` (writes per second), `BACKUP_SEED` and `BACKUP_PROGRAM` (another
-//! build of Quorate) configure the run. With `--nocapture`, the test prints the window of lost
-//! writes, for information only.
+//! `BACKUP_ROUNDS`, `BACKUP_RATE` (writes per second) and `BACKUP_SEED` configure the run. With
+//! `--nocapture`, the test prints the window of lost writes, for information only.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
@@ -123,17 +121,14 @@ fn each_restore_after_the_loss_of_all_disks_equals_the_cluster_at_some_revision(
     needs::require!(Slow);
     let (rounds, rate) = (env_number("BACKUP_ROUNDS", 2), env_number("BACKUP_RATE", 100));
     let seed = seeded::seed("BACKUP_SEED");
-    let binary = std::env::var_os("BACKUP_PROGRAM").map(|it| PathBuf::from(it).canonicalize());
-    let binary = binary.transpose().expect("BACKUP_PROGRAM is a file");
     let server = needs::Need::S3Servers.is_met().then(S3Server::minio);
-    let mut store = match &server {
+    let store = match &server {
         Some(server) => Store::at(s3::url(server.address, "disaster")),
         None => Store::directory(),
     };
     println!("the store is {}", store.url);
-    store.program = binary.clone().unwrap_or(store.program);
     rig::run(async {
-        let mut cluster = store.prepare(3, Options { binary, ..Options::stock() });
+        let mut cluster = store.prepare(3, Options::stock());
         let (mut random, mut state, mut losses) = (Random::new(seed), State::new(), Vec::new());
         start(&mut cluster).await;
         for round in 1..=rounds {

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 
 use super::{OFTEN, Store, after, assert_has, moment, succeeded, text};
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, Daemon};
+use crate::kit::process::{Daemon, binary};
 use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, CREDENTIALS, S3Server};
 use crate::project::chart::Release;
@@ -47,7 +47,7 @@ fn start(machines: &[Machine; 3], command: impl Fn(&Machine) -> Command) -> [Dae
 fn paste(store: &Store, dir: &Path, lines: &str) -> String {
     let setup = r#"quorate() { "$0" "$@"; }; helm() { printf '%s\n' "$@"; }; URL=$1; cd "$2""#;
     let mut shell = Command::new("/bin/sh");
-    shell.args(["-ec", &format!("{setup}\n{lines}"), BINARY, &store.url]).arg(dir);
+    shell.args(["-ec", &format!("{setup}\n{lines}"), binary(), &store.url]).arg(dir);
     succeeded(&store.run(shell))
 }
 
@@ -102,7 +102,7 @@ async fn follow_the_manual(data_dir: &str) {
              --advertise-client-urls http://{client}",
             data_dir.replace("NAME", name)
         );
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().args(flags.split_whitespace()).args(["--backup-to", &store.url]);
         command
     };
@@ -190,7 +190,7 @@ fn container(
         env.insert(name, value);
     }
     let words = [list(&container["command"]), list(&container["args"])].concat();
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.current_dir(&machine.dir);
     command.args(words[1..].iter().map(|word| expanded(word, &env))).env_clear().envs(env);
     command

@@ -32,7 +32,7 @@ use quorate_proto::{KeyValue, etcdserverpb as pb};
 use serde_json::Value;
 use tempfile::TempDir;
 
-use crate::kit::process::{BINARY, files};
+use crate::kit::process::{binary, files};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -59,7 +59,7 @@ impl Store {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir(dir.path().join("tmp")).unwrap();
         let env = CREDENTIALS.map(|(name, value)| (name, value.to_owned())).into();
-        Store { url, program: BINARY.into(), dir, env }
+        Store { url, program: binary().into(), dir, env }
     }
 
     /// A directory, whose name a shell needs quotes for.

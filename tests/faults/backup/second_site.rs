@@ -6,7 +6,7 @@ use std::process::Command;
 use super::{OFTEN, Store, assert_has, keys, start, succeeded, text, write};
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::manual::command;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::metric;
@@ -20,7 +20,7 @@ async fn assert_warns_of_a_rival(cluster: &Cluster) {
         (rivals == 1.0).then_some(()).ok_or(format!("{rivals} rivals"))
     })
     .await;
-    let mut doctor = Command::new(BINARY);
+    let mut doctor = Command::new(binary());
     doctor.env_clear().args(["ctl", "doctor", "--endpoints", &cluster.client_url(leader)]);
     doctor.args(ctl_timeouts());
     assert_has(&text(&doctor.output().unwrap().stdout), &["Another cluster with the same past"]);
@@ -53,7 +53,7 @@ fn a_second_site_is_restored_by_the_manual_and_both_notice_when_the_first_return
         let paste = |lines: &str| {
             let mut shell = Command::new("/bin/sh");
             let script = format!("quorate() {{ \"$0\" \"$@\"; }}; URL=$1\n{lines}");
-            shell.args(["-ec", &script, BINARY, &store.url]);
+            shell.args(["-ec", &script, binary(), &store.url]);
             succeeded(&store.run(shell))
         };
         let first = command("From the backup", "utl backup restore", &changes);

@@ -11,7 +11,7 @@ use std::time::Duration;
 use super::{OFTEN, Store, assert_has, destroy, id, keys, start, succeeded, text, write};
 use crate::kit::azurite::{self, Azurite};
 use crate::kit::ports::free_listener;
-use crate::kit::process::{BINARY, Daemon};
+use crate::kit::process::{Daemon, binary};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
@@ -82,7 +82,7 @@ fn a_bucket_may_demand_a_kms_key_lack_bulk_delete_and_have_odd_names() {
         assert_has(&store.refused("restore", &[]), &["/parts/", "is archived"]);
 
         proxy.set_rule(|head| head.contains("/parts/").then_some(Fault::SlowDown));
-        let mut restore = Command::new(BINARY);
+        let mut restore = Command::new(binary());
         restore.env_clear().envs(s3::CREDENTIALS).current_dir(&store.dir).stderr(Stdio::piped());
         restore.args(["utl", "backup", "restore", "--from", &store.url]);
         let mut restore = Daemon::of(restore, proxy.address);

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use super::{OFTEN, Store, keys, start, write};
-use crate::kit::process::{BINARY, copy_dir};
+use crate::kit::process::{binary, copy_dir};
 use crate::kit::rig;
 use crate::kit::rig::cluster::Options;
 use crate::kit::scenario::metric;
@@ -40,7 +40,7 @@ fn a_rolling_upgrade_continues_the_history() {
         store.assert_has_all(&cluster.client(0)).await;
         for node in 0..3 {
             cluster.terminate(node).await;
-            cluster.members[node].binary = Some(BINARY.into());
+            cluster.members[node].binary = Some(binary().into());
             cluster.members[node].args.push("--backup-check-interval=200ms".to_owned());
             start(&mut cluster).await;
             for leader in [node, 2] {
@@ -52,7 +52,7 @@ fn a_rolling_upgrade_continues_the_history() {
         for node in 0..3 {
             assert_eq!(metric(&cluster, node, "quorate_backup_flaws_total").await, 0.0);
         }
-        for program in [BINARY.into(), old] {
+        for program in [binary().into(), old] {
             store.program = program;
             store.assert_has_all(&cluster.client(0)).await;
             assert_eq!(store.histories().len(), 1);

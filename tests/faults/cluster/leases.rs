@@ -2,6 +2,7 @@
 
 use quorate_proto::etcdserverpb as pb;
 
+use crate::kit::process::use_debug_build;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
@@ -10,6 +11,7 @@ use crate::kit::rig::{self, wait_for};
 #[test]
 fn a_lease_whose_keys_are_gone_is_not_listed() {
     needs::require!(Slow);
+    use_debug_build();
     rig::run(async {
         let cluster = Cluster::start(Program::Quorate, 1, Options::default()).await;
         let client = cluster.client(0);

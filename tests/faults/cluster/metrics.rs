@@ -14,6 +14,7 @@ use quorate_telemetry::metrics::AT_ZERO;
 
 use crate::kit::deadlines::{ATTEMPT, expiring};
 use crate::kit::page::{described, fetch, parse};
+use crate::kit::process::use_debug_build;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -212,6 +213,7 @@ fn garbage(to: SocketAddr, path: &str, cluster_id: u64) {
 #[test]
 fn all_metrics_move() {
     needs::require!(Slow);
+    use_debug_build();
     if !failpoints::there_are(Program::from_env()) {
         return;
     }

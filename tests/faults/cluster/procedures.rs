@@ -9,7 +9,7 @@ use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::manual::command;
 use crate::kit::peers;
-use crate::kit::process::{BINARY, copy_dir, http};
+use crate::kit::process::{binary, copy_dir, http};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
 use crate::kit::rig::program::Program;
@@ -242,7 +242,7 @@ fn a_learner_at_a_second_site_founds_the_cluster_anew() {
         // A learner serves no watch, so `ctl` moves on. It gives up if there is no other endpoint.
         let watch = |nodes: &[Node]| {
             let urls = Vec::from_iter(nodes.iter().map(|node| cluster.client_url(*node)));
-            let mut command = Command::new(BINARY);
+            let mut command = Command::new(binary());
             command.args(["ctl", "watch", "kept", "--rev=1", "--endpoints", &urls.join(",")]);
             command.args(ctl_timeouts()).env_clear();
             Running::start(command)

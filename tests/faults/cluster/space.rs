@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Code;
 
+use crate::kit::process::use_debug_build;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
@@ -123,6 +124,7 @@ fn the_leader_lifts_the_alarm_of_a_removed_member() {
 #[cfg(any(debug_assertions, feature = "failpoints"))]
 fn files_near_their_quota_shrink_by_themselves_one_at_a_time() {
     needs::require!(Slow);
+    use_debug_build();
     run(async {
         let options = Options::default().with(&["--quota-physical-bytes=16000000"]);
         let cluster = Cluster::start(Program::Quorate, 3, options).await;

@@ -11,7 +11,7 @@ use tokio::net::TcpStream;
 use crate::kit::ctl::Running;
 use crate::kit::deadlines::{TIMEOUT, ctl_timeouts, stays_pending};
 use crate::kit::deck::{Deck, shows};
-use crate::kit::process::{BINARY, http};
+use crate::kit::process::{binary, http};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::{peers, rig, tools};
@@ -30,7 +30,7 @@ async fn before_restart(options: Options) -> Cluster {
 
 /// Runs `quorate ctl` against the first member, and returns all that it prints.
 fn ctl(cluster: &Cluster, flags: &[String], args: &[&str]) -> String {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_clear().args(["ctl", "--endpoints", &cluster.client_url(0)]).args(ctl_timeouts());
     let output = command.args(flags).args(args).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()

@@ -24,6 +24,7 @@ const STEPS: [&str; 10] = [
 
 /// A leader with a store of several chunks, and a learner that is stopped.
 async fn pair(engine: &str) -> Cluster {
+    crate::kit::process::use_debug_build();
     let engine = format!("--engine={engine}");
     let flags = [&*engine, "--snapshot-count=10", "--snapshot-catchup-entries=5"];
     let options = Options { is_direct: true, ..Options::brisk() }.with(&flags);

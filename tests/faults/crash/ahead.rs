@@ -7,6 +7,7 @@
 use std::path::PathBuf;
 
 use crate::features::migration::etcd;
+use crate::kit::process::use_debug_build;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -55,11 +56,13 @@ async fn kill_ahead(engine: &str, mut successors: Vec<Option<PathBuf>>) {
 #[test]
 fn a_member_that_is_killed_ahead_of_its_wal_starts_without_a_repair() {
     needs::require!(Slow);
+    use_debug_build();
     rig::run(kill_ahead("redb", vec![None]));
 }
 
 #[test]
 fn etcd_starts_on_the_directory_of_a_member_that_was_ahead_of_its_wal() {
+    use_debug_build();
     let Some(etcd) = etcd("3.7.5") else { return };
     rig::run(kill_ahead("bbolt", vec![Some(etcd)]));
 }

@@ -9,6 +9,7 @@ use seeded::Random;
 use tonic::Streaming;
 
 use crate::kit::page::fetch;
+use crate::kit::process::use_debug_build;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
@@ -105,6 +106,7 @@ async fn interrupt_compactions(engine: &str) {
 #[test]
 fn interrupted_compactions_end_as_in_etcd_on_every_engine() {
     needs::require!(Slow);
+    use_debug_build();
     for engine in ["redb", "lmdb", "fjall", "bbolt", "memory"] {
         rig::run(interrupt_compactions(engine));
     }

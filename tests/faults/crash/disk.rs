@@ -8,6 +8,7 @@ use tokio::task::JoinHandle;
 use tonic::Code;
 
 use crate::kit::deadlines::LONG_TTL;
+use crate::kit::process::use_debug_build;
 use crate::kit::rig;
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -68,6 +69,7 @@ async fn read_on(client: Client) {
 #[test]
 fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
     needs::require!(Slow);
+    use_debug_build();
     let options = with_patient_peers(Options { is_direct: true, ..Options::default() });
     under_load(options, async |cluster, recorder| {
         let (old, other) = (0, cluster.client(1));
@@ -129,6 +131,7 @@ fn a_leader_whose_disk_hangs_is_replaced_and_comes_back() {
 /// The member still answers reads. So etcd's check, which is a read, would call it ready.
 #[test]
 fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
+    use_debug_build();
     rig::run(async {
         let cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
         let client = cluster.client(0);
@@ -170,6 +173,7 @@ fn a_member_alone_whose_disk_hangs_is_alive_and_not_ready() {
 
 #[test]
 fn a_member_alone_waits_for_its_disk() {
+    use_debug_build();
     rig::run(async {
         let cluster = Cluster::start(Program::Quorate, 1, Options::brisk()).await;
         let client = cluster.client(0);

@@ -9,6 +9,7 @@ use seeded::{Random, env_number};
 
 use super::v2::Queue;
 use crate::kit::deadlines::ATTEMPT;
+use crate::kit::process::use_debug_build;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -178,6 +179,7 @@ async fn die(cluster: &mut Cluster, recorder: &Recorder, node: Node, (point, by)
 #[test]
 fn a_member_alone_dies_everywhere() {
     needs::require!(Slow);
+    use_debug_build();
     rig::run(async {
         let mut cluster = Cluster::start(Program::Quorate, 1, options()).await;
         assert_eq!(cluster.failpoints(0).await, POINTS.map(|(name, _)| name));
@@ -205,6 +207,7 @@ fn a_member_alone_dies_everywhere() {
 #[test]
 fn members_of_a_cluster_die_anywhere() {
     needs::require!(Slow);
+    use_debug_build();
     let seed = seeded::seed("CRASH_SEED");
     let rounds = env_number("CRASH_ROUNDS", 3);
     println!("CRASH_ROUNDS={rounds}");

@@ -117,7 +117,7 @@ fn version_and_health_and_probes() {
     let variables: serde_json::Value =
         serde_json::from_str(&daemon.http("/debug/vars").body).unwrap();
     assert_eq!(variables["raft.status"]["raftState"], "StateLeader");
-    assert_eq!(variables["cmdline"][0], crate::kit::process::BINARY);
+    assert_eq!(variables["cmdline"][0], crate::kit::process::binary());
     let peer_version = http(setup.peer, "GET", "/version", &[]);
     assert_eq!(peer_version.status, 200);
     let members = http(setup.peer, "GET", "/members", &[]);

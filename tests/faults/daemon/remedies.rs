@@ -8,6 +8,7 @@ use std::process::{Command, Output};
 
 use quorate_storage::wal::SYNC_MARK;
 
+use crate::kit::process::binary;
 use crate::kit::process::{Daemon, Setup, copy_dir, files, runtime};
 use crate::kit::tmpfs::Tmpfs;
 
@@ -33,12 +34,8 @@ fn served(setup: &Setup) -> i64 {
 }
 
 fn utl(args: &[&str], dir: &Path) -> (bool, String) {
-    let Output { status, stdout, stderr } = Command::new(env!("CARGO_BIN_EXE_quorate"))
-        .arg("utl")
-        .args(args)
-        .arg(dir)
-        .output()
-        .unwrap();
+    let Output { status, stdout, stderr } =
+        Command::new(binary()).arg("utl").args(args).arg(dir).output().unwrap();
     (status.success(), String::from_utf8([stdout, stderr].concat()).unwrap())
 }
 

@@ -11,7 +11,7 @@ use nix::sys::stat::{Mode, SFlag, mknod};
 use nix::unistd::Pid;
 
 use crate::kit::process::{
-    BINARY, Client, Daemon, Setup, TIMEOUT, heed_signals, runtime, wait_for,
+    Client, Daemon, Setup, TIMEOUT, binary, heed_signals, runtime, wait_for,
 };
 
 #[test]
@@ -125,7 +125,7 @@ fn tools_end_by_signals_as_the_first_process_of_a_container_too() {
     let watch = ["ctl", &endpoint, "watch", "k"];
     let wait = ["utl", "dump-db", "list-bucket", "--timeout=0s", &data];
     for args in [&watch[..], &wait] {
-        let mut tool = Command::new(BINARY);
+        let mut tool = Command::new(binary());
         tool.args(args);
         for signal in [Signal::SIGTERM, Signal::SIGINT] {
             let (mut tool, first) = first_process(&setup, &tool, &[]);

@@ -11,6 +11,7 @@ use serde_json::Value;
 
 use crate::kit::Process;
 use crate::kit::process::Setup;
+use crate::kit::process::binary;
 
 /// Both ends of a new terminal: the end that shows, and the end that a program writes to.
 fn terminal() -> (File, OwnedFd) {
@@ -88,7 +89,7 @@ fn a_terminal_shows_what_is_asked_for_or_etcds_lines_to_callers_of_etcd() {
 #[test]
 fn proxies_greet_people_too() {
     for program in ["gateway", "grpc-proxy"] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(binary());
         command.args([program, "start", "--listen-addr=127.0.0.1:0"]).env("NO_COLOR", "1");
         // The default endpoint may be a member that is not this test's.
         command.arg(format!("--endpoints={}", crate::kit::ports::free_address()));

@@ -4,11 +4,11 @@ use std::process::{Command, Output, Stdio};
 
 use serde_json::Value;
 
-use crate::kit::process::{BINARY, Setup};
+use crate::kit::process::{Setup, binary};
 
 fn run(args: &[&str]) -> Output {
     let temp = tempfile::tempdir().unwrap();
-    let output = Command::new(BINARY)
+    let output = Command::new(binary())
         .env_clear()
         .current_dir(temp.path())
         .args(args)
@@ -140,7 +140,7 @@ fn a_start_says_what_tools_wait_for() {
 
     let line = |message: &str| &log[place(message)];
     let args = line("Running: ")["args"].as_array().unwrap();
-    assert!(args[0] == BINARY && args.contains(&argument.clone().into()), "{args:?}");
+    assert!(args[0] == binary() && args.contains(&argument.clone().into()), "{args:?}");
     let settings = line("starting an etcd server");
     assert_eq!(settings["etcd-version"], "3.7.5");
     assert_eq!(settings["name"], "m");

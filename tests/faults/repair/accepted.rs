@@ -184,6 +184,7 @@ fn the_operator_can_name_another_copy_until_a_member_starts() {
 /// Accepts the copy of C, lets A and B go on without C's knowledge, and puts B back once more. B
 /// learns of that from A, and then only C runs beside it.
 async fn put_back_again() -> Cluster {
+    crate::kit::process::use_debug_build();
     let mut cluster = filled(3, direct("redb")).await;
     for node in [A, B, C] {
         cluster.wait_synced(node).await;

@@ -63,9 +63,8 @@ fn value(n: usize) -> Vec<u8> {
     value
 }
 
-/// The program under test. `REPAIR_BINARY` names another build.
 fn binary() -> PathBuf {
-    std::env::var_os("REPAIR_BINARY").map_or(Program::Quorate.path().into(), PathBuf::from)
+    Program::Quorate.path().into()
 }
 
 fn options(engine: &str) -> Options {

@@ -82,3 +82,28 @@ fn members_of_both_releases_are_repaired_during_a_rolling_upgrade_under_load() {
         });
     }
 }
+
+#[test]
+#[ignore = "a long run, with the program of the last release in UPGRADE_FROM"]
+fn a_cluster_goes_to_this_release_and_back_under_load() {
+    let old = std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program");
+    for engine in ENGINES {
+        rig::run(async {
+            let options = Options { binary: Some(old.clone().into()), ..direct(engine) };
+            let flags = ["--snapshot-count=200", "--snapshot-catchup-entries=20"];
+            let mut cluster = filled(3, options.with(&flags)).await;
+            let recorder = Recorder::start(&cluster, &[A, B, C], Load::default());
+            for program in [binary(), old.clone().into()] {
+                for node in [B, A, C] {
+                    cluster.members[node].binary = Some(program.clone());
+                    restart_with(&mut cluster, node, |_| ()).await;
+                    recorder.writes_by(node, 30).await;
+                    cluster.let_lead(node).await;
+                    recorder.progress(300).await;
+                }
+            }
+            recorder.verify(&cluster, &[A, B, C]).await;
+            assert!(cluster.members.iter().all(|member| !member.log_text().contains(DAMAGED)));
+        });
+    }
+}

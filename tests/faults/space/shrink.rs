@@ -1,7 +1,7 @@
 //! Tests defragmentation on a volume that has no room for a copy.
 //!
 //! With `STORE_MIB=1800`, the store takes 90 % of its volume. The test prints the time of each
-//! defragmentation, and the latency of the writes meanwhile. `SHRINK_PROGRAM` names a release
+//! defragmentation, and the latency of the writes meanwhile. `QUORATE_TEST_BINARY` names a release
 //! build for that, and `SHRINK_RELEASE` an older release that has to open the shrunk files.
 
 use std::env;
@@ -14,7 +14,7 @@ use seeded::{Random, env_number};
 
 use super::{available, take_space};
 use crate::features::migration::must;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{self, wait_for};
@@ -32,7 +32,7 @@ pub(super) async fn defragment_offline(cluster: &mut Cluster, node: usize) -> St
 }
 
 async fn defragment_and_start(cluster: &mut Cluster, node: usize) -> String {
-    let mut command = Command::new(cluster.members[node].binary.clone().unwrap_or(BINARY.into()));
+    let mut command = Command::new(binary());
     command.args(["utl", "defrag", "--data-dir"]).arg(&cluster.members[node].data);
     let output = launcher::run(command, "");
     assert!(output.status.success(), "{output:?}");
@@ -99,8 +99,6 @@ async fn shrinks(engine: &str, value_bytes: usize) {
     let flags = [&format!("--engine={engine}"), &format!("--disk-reserve-bytes={reserve}")];
     let options = Options::default().with(&flags.map(String::as_str));
     let mut cluster = Cluster::prepare(Program::Quorate, 1, options.with(&["--auto-defrag=false"]));
-    let program = env::var_os("SHRINK_PROGRAM").map(PathBuf::from);
-    cluster.members[0].binary = program.clone();
     let data = cluster.members[0].data.clone();
     let Some(_disk) = Tmpfs::mount_ext(&data, 2 * store / MIB + 300, "ext4", &["-m0"]) else {
         return;
@@ -151,7 +149,7 @@ async fn shrinks(engine: &str, value_bytes: usize) {
     if let Some(release) = env::var_os("SHRINK_RELEASE") {
         restart_as(&mut cluster, Some(release.into()), revision, hash).await;
     }
-    restart_as(&mut cluster, program, revision, hash).await;
+    restart_as(&mut cluster, None, revision, hash).await;
     assert!(!defragment_offline(&mut cluster, 0).await.contains("in place"));
     let copied = size(&cluster).await;
     let [full, shrunk, copied] = [full, shrunk, copied].map(|bytes| bytes as f64 / MIB as f64);

@@ -271,6 +271,7 @@ async fn locks_and_elections_show_their_user_and_their_writes() {
 fn a_write_that_is_applied_after_its_caller_has_left_has_a_line() {
     needs::require!(Slow);
     run(async {
+        crate::kit::process::use_debug_build();
         let log = Log::new();
         let options = Options::default().with(&[&log.flag()]);
         let cluster = Cluster::start(Program::Quorate, 1, options).await;

@@ -13,6 +13,7 @@ use crate::features::tls::etcdctl::etcdctl;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, shows};
 use crate::kit::login::{CHEAP, password, secure};
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;
@@ -65,7 +66,7 @@ fn the_log_says_who_deleted_a_prefix_and_which_revision_brings_it_back() {
 
         let before = format!("--rev={}", line["revision"].as_i64().unwrap() - 1);
         let revert = |user: &str| {
-            let mut ctl = Command::new(env!("CARGO_BIN_EXE_quorate"));
+            let mut ctl = Command::new(binary());
             ctl.env_clear()
                 .args(["ctl", "--endpoints", &url])
                 .args(ctl_timeouts())

@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{Log, api, lines_of};
 use crate::kit::deck::Deck;
 use crate::kit::login::{CHEAP, secure};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;
@@ -29,7 +29,7 @@ fn search(files: &[impl AsRef<[u8]>], flags: &str) -> Searched {
     let dir = tempfile::tempdir().unwrap();
     let paths: Vec<PathBuf> = (0..files.len()).map(|n| dir.path().join(format!("{n}"))).collect();
     paths.iter().zip(files).for_each(|(path, bytes)| std::fs::write(path, bytes).unwrap());
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env("TZ", "UTC").args(["utl", "audit"]).args(paths).args(flags.split_whitespace());
     let output = command.output().unwrap();
     let [out, notes] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());

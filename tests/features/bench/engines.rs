@@ -13,9 +13,10 @@ use serde_json::Value;
 use crate::kit::Process;
 use crate::kit::deadlines::TIMEOUT;
 use crate::kit::process::Setup;
+use crate::kit::process::binary;
 
 fn bench(args: &str, dir: &Path) -> Command {
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new(binary());
     command.arg("bench").args(args.split_whitespace()).arg("--dir").arg(dir);
     command.stdin(Stdio::null());
     command
@@ -219,7 +220,7 @@ fn every_engine_gets_through_and_the_reports_hold_together() {
 
     // The command shows a saved report again, alone or with others.
     let both = out.path().join("both.html");
-    let again = Command::new(env!("CARGO_BIN_EXE_quorate"))
+    let again = Command::new(binary())
         .args(["bench", "report"])
         .args([&json, &json])
         .arg("--html")

@@ -126,7 +126,7 @@ fn a_login_without_a_quorum_names_the_cause() {
         let (endpoints, root) =
             (format!("--endpoints=127.0.0.1:{port}"), format!("root:{}", password("root")));
         for words in [&["user", "add", &root][..], &["auth", "enable"]] {
-            let mut ctl = std::process::Command::new(crate::kit::process::BINARY);
+            let mut ctl = std::process::Command::new(crate::kit::process::binary());
             ctl.env_clear().args(["ctl", &endpoints]).args(ctl_timeouts()).args(words);
             let output = ctl.output().unwrap();
             assert!(output.status.success(), "{output:?}");

@@ -11,7 +11,7 @@ use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::login::{CHEAP, password};
 use crate::kit::ports::{free_address, free_listener};
-use crate::kit::process::{BINARY, TIMEOUT};
+use crate::kit::process::{TIMEOUT, binary};
 use crate::kit::server::{Kind, Member};
 
 #[test]
@@ -98,7 +98,7 @@ async fn its_command_runs_in_its_own_environment() {
     console.envs(variable.clone());
     let session = Browser::on(console).ok("session", json!({})).await;
     let words = session["command"].as_array().unwrap().iter().map(|word| word.as_str().unwrap());
-    let mut ctl = std::process::Command::new(BINARY);
+    let mut ctl = std::process::Command::new(binary());
     ctl.env_clear().envs(variable).args(words.skip(1)).args(ctl_timeouts()).args(["du", "/a/"]);
     let output = crate::kit::ctl::run(ctl, "");
     assert!(output.status.success(), "{output:?}");

@@ -24,7 +24,7 @@ use serde_json::Value;
 
 use crate::kit::deadlines::{TIMEOUT, ctl_timeouts};
 use crate::kit::deck::{Deck, shows};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 
@@ -79,7 +79,7 @@ impl User {
     }
 
     fn command(&self, line: &str) -> Command {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().arg("ctl").args(&self.flags).args(line.split(' '));
         command
     }

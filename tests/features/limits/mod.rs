@@ -23,7 +23,7 @@ use tonic::Code;
 
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::page::{fetch, parse};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::wait_for;
 use crate::kit::server::{GrpcError, Kind, Member};
 
@@ -73,7 +73,7 @@ impl Ctl {
 
     /// The exit code, the output and the errors. The test's tasks go on meanwhile.
     pub async fn run(&self, line: &str) -> (i32, String, String) {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().arg("ctl").args(&self.0).args(line.split(' '));
         let output = tokio::task::spawn_blocking(move || command.output()).await.unwrap().unwrap();
         let [out, errors] = [output.stdout, output.stderr].map(|it| String::from_utf8(it).unwrap());

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use super::{BRIEF, Ctl, long_wait};
 use crate::features::migration::{ctl, enable_auth, etcd, must, start};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
 
@@ -128,7 +128,7 @@ fn a_roll_exempts_only_its_own_command_and_leaves_its_member_locked() {
         cluster.let_lead(0).await;
         let ports = cluster.client_ports();
         let endpoints = crate::features::migration::endpoints(&ports);
-        let own = format!("{BINARY} ctl {endpoints} ok-to-stop {BRIEF}");
+        let own = format!("{} ctl {endpoints} ok-to-stop {BRIEF}", binary());
         let script = format!(
             "{own} $QUORATE_MEMBER --lock=1h {} && ! {own} m0 && echo has asked",
             long_wait()

@@ -17,7 +17,7 @@ use pki::Leaf;
 use crate::features::migration::endpoints;
 use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::record::Load;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -61,7 +61,7 @@ struct Ctl(Process);
 
 impl Ctl {
     fn start(cluster: &Cluster, args: &[&str]) -> Ctl {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
         command.args(["ctl", &endpoints(&cluster.client_ports()), "--dial-timeout=5s"]).args(args);
         Ctl(Process::capture(&mut command))

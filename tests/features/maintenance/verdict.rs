@@ -16,6 +16,7 @@ use super::{Ctl, light_load, long_wait, prepare_peer_tls, wait_proved};
 use crate::features::limits::Rules;
 use crate::features::migration::{ctl, restore};
 use crate::kit::deck::Deck;
+use crate::kit::process::use_debug_build;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::net::Node;
@@ -246,7 +247,7 @@ async fn try_state(seed: u64) -> String {
         Ctl::start(&cluster, &["ok-to-stop", "m0", WINDOW, &long_wait()]).succeeds().await;
     }
     let (at, file) = (cluster.client_url(0), cluster.path().join("snapshot"));
-    let mut save = std::process::Command::new(crate::kit::process::BINARY);
+    let mut save = std::process::Command::new(crate::kit::process::binary());
     save.args(["ctl", "--endpoints", &at, "snapshot", "save"]).arg(file);
     assert!(launcher::run(save, "").status.success());
     recorder.progress(10).await;
@@ -312,6 +313,7 @@ fn a_yes_never_costs_the_quorum_a_member_or_data_and_a_sound_cluster_gets_one() 
 #[cfg(any(debug_assertions, feature = "failpoints"))]
 fn a_member_with_a_slow_disk_serves_but_does_not_count_for_the_quorum() {
     needs::require!(Slow);
+    use_debug_build();
     rig::run(async {
         let cluster = crate::features::migration::start(None, 3, &[]).await;
         cluster.let_lead(0).await;

@@ -389,6 +389,7 @@ fn fail_steadily(cluster: &Cluster, node: Node) {
 #[test]
 fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
     needs::require!(Slow, Program("prometheus"), Curl);
+    crate::kit::process::use_debug_build();
     rig::run(async {
         let dir = tempfile::tempdir().unwrap();
         let few_files = dir.path().join("few-files");

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers::release;
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 
@@ -57,7 +57,7 @@ pub fn endpoints(ports: &[u16]) -> String {
 
 /// Runs `quorate ctl` with the words of `line`.
 pub fn ctl(ports: &[u16], line: &str, input: &str) -> Output {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_clear().args(["ctl", &endpoints(ports)]).args(ctl_timeouts());
     command.args(line.split_whitespace());
     launcher::run(command, input)
@@ -73,7 +73,7 @@ pub fn must(ports: &[u16], line: &str) -> String {
 pub fn restore(cluster: &Cluster, node: usize, snapshot: &Path) {
     let member = &cluster.members[node];
     std::fs::remove_dir_all(&member.data).unwrap();
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.args(["utl", "snapshot", "restore", "--data-dir"]).arg(&member.data).arg(snapshot);
     command.args(["--name", &member.name, "--initial-cluster", &member.initial_cluster]);
     command.args(["--initial-advertise-peer-urls", &member.peer_url]);

@@ -15,7 +15,7 @@ use super::{ROOT, ctl, enable_auth, endpoints, etcd, must, start};
 use crate::kit::apiserver::ApiServer;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::deck::{Deck, flag, shows};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
@@ -29,11 +29,11 @@ impl Rehearsal {
     /// It sees the directory of the first member read-only, where namespaces are allowed.
     fn start(cluster: &Cluster, args: &[&str]) -> Self {
         let scratch = tempfile::tempdir().unwrap();
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         if needs::Need::Namespaces("-rm").is_met() {
             command = Command::new("unshare");
             command.args(["-rm", "sh", "-c", r#"mount -o bind,ro "$0" "$0" && exec "$@""#]);
-            command.arg(&cluster.members[0].data).arg(BINARY);
+            command.arg(&cluster.members[0].data).arg(binary());
         }
         command.args([
             "rehearse",
@@ -285,7 +285,7 @@ fn settings_are_judged_but_not_used() {
 }
 
 pub fn set_v2_key(port: u16) {
-    let mut set = Command::new(BINARY);
+    let mut set = Command::new(binary());
     let at = format!("--endpoints=http://127.0.0.1:{port}");
     set.env("ETCDCTL_API", "2").args(["ctl", &at, "set", "k", "v"]);
     assert!(launcher::run(set, "").status.success());
@@ -331,7 +331,7 @@ fn wrong_inputs_do_not_pass() {
             assert_step(&run.report("failed"), "settings", "failed", why);
         }
         let link = cluster.path().join("etcd");
-        std::os::unix::fs::symlink(BINARY, &link).unwrap();
+        std::os::unix::fs::symlink(binary(), &link).unwrap();
         for (binary, why) in [(&newer, "3.7"), (&link, "Quorate")] {
             let run = with_flags(&cluster, &[&at, "--duration=0s", &flag("etcd", binary)], &[]);
             assert_step(&run.report("incomplete"), "wayBack", "not_made", why);

@@ -4,7 +4,7 @@
 use std::process::Command;
 
 use super::{ctl, etcd, must, start};
-use crate::kit::process::BINARY;
+use crate::kit::process::binary;
 use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
 
@@ -26,7 +26,7 @@ fn follow_doctor(ports: &[u16]) -> Vec<String> {
     let report = String::from_utf8(ctl(ports, "doctor", "").stdout).unwrap();
     let run = |words: &str| {
         let mut shell = Command::new("sh");
-        shell.env_clear().args(["-c", &format!("\"$0\" ctl {words}"), BINARY]);
+        shell.env_clear().args(["-c", &format!("\"$0\" ctl {words}"), binary()]);
         let output = launcher::run(shell, "");
         assert!(output.status.success(), "{words}: {output:?}");
         words.split(' ').find(|word| !word.starts_with('-')).unwrap().to_owned()

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 
 use super::{Front, behind};
 use crate::kit::ports::free_address;
+use crate::kit::process::binary;
 use crate::kit::rig::wait_for;
 use crate::kit::server::{Member, TIMEOUT, get};
 
@@ -159,7 +160,7 @@ async fn idle_connections_are_cheap() {
 #[test]
 fn bad_flags_are_refused_by_name() {
     let refused = |flags: &[&str]| {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(binary());
         let output = command.env_clear().args(["gateway", "start"]).args(flags).output().unwrap();
         assert_eq!(output.status.code(), Some(1), "{flags:?}");
         String::from_utf8(output.stderr).unwrap()

@@ -12,6 +12,7 @@ use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::{Front, behind};
+use crate::kit::process::binary;
 use crate::kit::process::{Setup, http};
 use crate::kit::rig::wait_for;
 use crate::kit::server::{
@@ -482,7 +483,7 @@ async fn tls_is_spoken_to_members_and_to_clients() {
     ask(&front, Security { cacert: made, ..Security::default() }).await.unwrap();
     ask(&front, trusting).await.unwrap_err();
 
-    let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+    let mut command = Command::new(binary());
     let command = command.env_clear().args(["grpc-proxy", "start", &endpoints]).args(shown(&alice));
     let said = String::from_utf8(command.output().unwrap().stderr).unwrap();
     assert!(said.contains("cert has non empty Common Name (alice): "), "{said}");
@@ -508,7 +509,7 @@ fn flags_are_judged_as_by_etcd() {
         ),
         (&["--endpoints=foo"], "endpoint \"foo\": want host:port"),
     ] {
-        let mut command = Command::new(env!("CARGO_BIN_EXE_quorate"));
+        let mut command = Command::new(binary());
         let output =
             command.env_clear().args(["grpc-proxy", "start"]).args(flags).output().unwrap();
         let said = String::from_utf8(output.stderr).unwrap();

@@ -19,6 +19,7 @@ use tonic::transport::Endpoint;
 
 use crate::kit::Process;
 use crate::kit::ports::free_address;
+use crate::kit::process::binary;
 use crate::kit::rig::wait_for;
 use crate::kit::server::{Api, Kind, TIMEOUT, and_etcd};
 
@@ -38,7 +39,7 @@ impl Front {
 
     /// Runs `quorate`, and waits until it listens on `address`.
     pub async fn at(address: SocketAddr, words: &[&str], more: &[&str]) -> Front {
-        Front::of(Path::new(env!("CARGO_BIN_EXE_quorate")), address, words, more).await
+        Front::of(Path::new(binary()), address, words, more).await
     }
 
     /// Runs a program, and waits until it listens on `address`.

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use crate::kit::process::binary;
 use quorate_config::flags::{FILE_ONLY, FLAGS, Flag, Group};
 use quorate_config::{
     Asked, AuthToken, Config, ConfigError, Gate, LogFormat, LogLevel, LogOutput, MetricsDetail,
@@ -1091,7 +1092,7 @@ fn single_lists_every_supported_key_with_its_default() {
 }
 
 fn run(args: &[&str], env: &[(&str, &str)]) -> Output {
-    Command::new(env!("CARGO_BIN_EXE_quorate"))
+    Command::new(binary())
         .args(args)
         .env_clear()
         .envs(env.iter().copied())

@@ -7,10 +7,10 @@ use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers;
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, Daemon, Setup, wait_for};
+use crate::kit::process::{Daemon, Setup, binary, wait_for};
 
 fn quorate(setup: &Setup, line: &str) -> Command {
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_clear().current_dir(setup.temp.path()).args(line.split(' ')).stderr(Stdio::piped());
     command
 }

@@ -16,7 +16,7 @@ use tokio_rustls::TlsConnector;
 use crate::kit::deadlines::TIMEOUT;
 use crate::kit::deck::Deck;
 use crate::kit::peers;
-use crate::kit::process::{BINARY, Daemon, Setup};
+use crate::kit::process::{Daemon, Setup, binary};
 use crate::kit::rig::run;
 
 /// A client that shows `shown`, even if rustls would refuse it. It speaks TLS 1.2, where the
@@ -58,7 +58,7 @@ fn certificates_are_judged_as_by_etcd() {
     let (deck, cases) = (Deck::new(), Cases::new());
     pki::replace(&deck.ca, format!("{}{}", deck.root.pem, cases.trusted).as_bytes());
     run(async {
-        let members = [BINARY.into(), release.join("etcd")].map(|program| serve(&program, &deck));
+        let members = [binary().into(), release.join("etcd")].map(|program| serve(&program, &deck));
         let [our_port, their_port] = members.each_ref().map(|member| member.client.port());
         let mut wrong = Vec::new();
         for Case { what, shown, go, client: as_client, .. } in &cases.all {

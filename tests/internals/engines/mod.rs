@@ -24,7 +24,7 @@ fn persistent() -> Vec<&'static BuiltIn> {
 
 /// The binary, without the environment of this process.
 fn quorate(args: &[&str]) -> Command {
-    let mut command = Command::new(process::BINARY);
+    let mut command = Command::new(process::binary());
     command.env_clear().args(args);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command

@@ -12,7 +12,7 @@ use nix::sys::resource::{Resource, setrlimit};
 use nix::sys::signal::{SigHandler, Signal, signal};
 use tempfile::TempDir;
 
-use super::{BINARY, Daemon};
+use super::{Daemon, binary};
 use crate::kit::Process;
 use crate::kit::ports::free_address;
 use crate::kit::tmpfs::Tmpfs;
@@ -88,7 +88,7 @@ impl Setup {
     /// A member on ports that the caller has reserved.
     pub fn at(temp: Arc<TempDir>, client: SocketAddr, peer: SocketAddr) -> Self {
         Setup {
-            program: BINARY.into(),
+            program: binary().into(),
             name: "m".to_owned(),
             data: temp.path().join("data"),
             temp,
@@ -244,7 +244,7 @@ pub fn heed_signals(command: &mut Command) {
 pub fn may_run_as(user: u32) -> bool {
     // Without root, this succeeds for the test's own user, who is no other user.
     let may = nix::unistd::geteuid().is_root()
-        && Command::new(BINARY).arg("--version").uid(user).gid(user).output().is_ok();
+        && Command::new(binary()).arg("--version").uid(user).gid(user).output().is_ok();
     if !may {
         needs::forbidden("the binary cannot be started as another user");
     }

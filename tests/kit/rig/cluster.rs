@@ -21,6 +21,7 @@ use crate::kit::Process;
 use crate::kit::deadlines::ATTEMPT;
 use crate::kit::ports::free_port;
 use crate::kit::process::Setup;
+use crate::kit::process::is_given;
 
 /// The settings of a cluster.
 #[derive(Clone, Debug)]
@@ -277,6 +278,8 @@ impl Cluster {
             has_full_segments: self.options.has_full_segments,
             ..Setup::at(self.dir.clone(), client, peer)
         };
+        let is_ignored = !member.failpoints.is_empty() && is_given();
+        assert!(!is_ignored, "a test with failpoints has to call use_debug_build first");
         let mut command = setup.command();
         command
             .env("PATH", std::env::var_os("PATH").unwrap_or_default())

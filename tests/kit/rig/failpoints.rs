@@ -9,10 +9,13 @@ use super::cluster::Cluster;
 use super::net::Node;
 use super::program::Program;
 use super::wait_for;
+use crate::kit::process::is_given;
 
 /// Whether the members have failpoints.
 pub fn there_are(program: Program) -> bool {
-    program == Program::Quorate && cfg!(any(debug_assertions, feature = "failpoints"))
+    program == Program::Quorate
+        && !is_given()
+        && cfg!(any(debug_assertions, feature = "failpoints"))
 }
 
 async fn ask(port: u16, method: &str, path: &str, body: &str) -> io::Result<String> {
@@ -32,6 +35,7 @@ async fn ask(port: u16, method: &str, path: &str, body: &str) -> io::Result<Stri
 impl Cluster {
     /// Sets a failpoint of a running member, in gofail's terms.
     pub async fn fail(&self, node: Node, point: &str, terms: &str) {
+        assert!(!is_given(), "a test with failpoints has to call use_debug_build first");
         let port = self.members[node].failpoint_port;
         wait_for("a failpoint to be set", || async move {
             ask(port, "PUT", point, terms).await.map_err(|error| error.to_string())

@@ -1,5 +1,7 @@
 //! Selects the program that the members of a test cluster run.
 
+use crate::kit::process::binary;
+
 /// The program that the members run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Program {
@@ -34,7 +36,7 @@ impl Program {
 
     pub fn path(self) -> &'static str {
         match self {
-            Program::Quorate => env!("CARGO_BIN_EXE_quorate"),
+            Program::Quorate => binary(),
             Program::Etcd => "etcd",
         }
     }

@@ -12,6 +12,7 @@ use quorate_config::flags::FLAGS;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
+use crate::kit::process::binary;
 use crate::kit::process::{Setup, files};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
@@ -43,7 +44,7 @@ impl Packages {
         let text = format!(
             "#!/bin/sh\nprogram='{}'\n[ -x \"$program\" ] || program=/opt/program\n\
              exec \"$program\" \"$@\"\n",
-            env!("CARGO_BIN_EXE_quorate")
+            binary()
         );
         fs::write(&program, text).unwrap();
         fs::set_permissions(&program, fs::Permissions::from_mode(0o755)).unwrap();
@@ -66,7 +67,7 @@ impl Packages {
             let program = self.temp.path().join("program");
             pack.arg("--binary").arg(format!("{architecture}={}", program.display()));
         }
-        run(&mut pack);
+        run(pack.arg("--unchecked"));
     }
 
     /// Unpacks an archive, and returns the folder.
@@ -85,6 +86,10 @@ fn a_release_is_complete_and_its_bytes_repeat() {
     let made = files(&packages.out);
     let mut expected = vec!["SHA256SUMS".to_owned()];
     expected.push(format!("quorate-{VERSION}-bill-of-materials.json"));
+    expected.extend([
+        format!("quorate-{VERSION}-image.tar"),
+        format!("etcd-v{ETCD_VERSION}-image.tar"),
+    ]);
     for architecture in ["amd64", "arm64"] {
         let name = format!("quorate-{VERSION}-linux-{architecture}");
         expected.extend([format!("{name}.tar.gz"), format!("{name}-image.tar")]);
@@ -244,6 +249,54 @@ fn an_image_has_all_programs_and_a_command_that_can_be_replaced() {
 }
 
 #[test]
+fn one_tag_serves_the_images_of_both_architectures() {
+    needs::require!(Slow, Program("python3"), Program("git"));
+    let packages = Packages::make();
+    let tagged =
+        |image: &Path| json(&fs::read(image.join("index.json")).unwrap())["manifests"].take();
+    for name in [format!("quorate-{VERSION}"), format!("etcd-v{ETCD_VERSION}")] {
+        let both = packages.unpacked(&format!("{name}-image.tar"));
+        for (at, architecture) in ["amd64", "arm64"].into_iter().enumerate() {
+            let single = packages.unpacked(&format!("{name}-linux-{architecture}-image.tar"));
+            for (tag, expected) in tagged(&single).as_array().unwrap().iter().enumerate() {
+                let named = &tagged(&both)[tag];
+                assert_eq!(named["annotations"], expected["annotations"]);
+                assert_eq!(named["mediaType"], "application/vnd.oci.image.index.v1+json");
+                let own = &json(&blob(&both, named))["manifests"][at];
+                assert_eq!(own["platform"]["architecture"], architecture);
+                assert_eq!(own["digest"], expected["digest"]);
+                blob(&both, &json(&blob(&both, own))["layers"][0]);
+            }
+        }
+    }
+}
+
+#[test]
+fn a_program_without_names_or_aslr_is_refused() {
+    needs::require!(Slow, Program("python3"), Program("cc"));
+    let temp = tempfile::tempdir().unwrap();
+    let source = "void quorate_server(void) {} int main(void) { return 0; }";
+    fs::write(temp.path().join("main.c"), source).unwrap();
+    let own = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+    let other = if own == "amd64" { "arm64" } else { "amd64" };
+    for (flags, architecture, glibc, fault) in [
+        ("-fPIE -pie -s", own, Some("--glibc=2.36"), "has no function names"),
+        ("-no-pie", own, Some("--glibc=2.36"), "gets no ASLR"),
+        ("-fPIE -pie", other, Some("--glibc=2.36"), "is not built for"),
+        ("-fPIE -pie", own, None, "needs shared libraries"),
+    ] {
+        run(Command::new("cc").args(flags.split(' ')).arg("main.c").current_dir(&temp));
+        let mut pack = Command::new("python3");
+        pack.arg("-B").arg(repository().join("deploy/packages/pack.py")).current_dir(&temp);
+        pack.args(["--out=out", "--papers=.", &format!("--binary={architecture}=a.out")]);
+        let output = pack.args(glibc).output().unwrap();
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(!output.status.success() && !temp.path().join("out").exists());
+        assert!(said.contains(fault) && said.lines().count() == 1, "{flags}: {said}");
+    }
+}
+
+#[test]
 fn the_manual_and_the_completions_know_every_flag() {
     needs::require!(Slow, Program("python3"), Program("git"));
     let packages = Packages::make();
@@ -311,7 +364,7 @@ fn the_service_runs_under_systemd_and_keeps_its_data() {
         .arg("--mount")
         .arg(repository().join("tests/project/packages/service.sh"))
         .args([&packages.temp.path().join("machine"), &package])
-        .env("PROGRAM", env!("CARGO_BIN_EXE_quorate")));
+        .env("PROGRAM", binary()));
     assert!(said.ends_with("all steps done\n"), "{said}");
     if !said.contains("taken over") {
         needs::missing("Debian's package etcd-server is not installed");
