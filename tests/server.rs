@@ -17,7 +17,9 @@ mod compatibility {
     pub mod released {
         mod binary;
         mod console;
+        mod data;
         mod fields;
+        mod record;
     }
     pub mod utl;
     pub mod v2;

@@ -11,20 +11,38 @@ use quorate::metrics::CATALOGUE;
 
 use super::fields::Fields;
 use crate::kit::ports::free_address;
-use crate::kit::process::{BINARY, Daemon, Setup, TIMEOUT, http, wait_for};
+use crate::kit::process::{Daemon, Setup, TIMEOUT, binary, http, wait_for};
 
-fn rows(list: &str) -> impl Iterator<Item = &str> {
+pub(super) fn rows(list: &str) -> impl Iterator<Item = &str> {
     list.lines().filter(|line| !line.starts_with('#'))
 }
 
 /// Both outputs of a command line in the form of commands.txt.
-fn output(line: &str, env: &[(&str, &str)]) -> String {
+pub(super) fn output(line: &str, env: &[(&str, &str)]) -> String {
     let mut words = line.split(' ').peekable();
-    let mut command = Command::new(BINARY);
+    let mut command = Command::new(binary());
     command.env_clear().envs(env.iter().copied());
     command.envs(words.next_if_eq(&"v2").map(|_| ("ETCDCTL_API", "2")));
     let output = command.arg0(words.next().unwrap()).args(words).output().unwrap();
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+pub(super) fn help(command: &str) -> String {
+    let flag = if command.ends_with(" options") { "" } else { " --help" };
+    output(&format!("{command}{flag}"), &[])
+}
+
+/// The words of a help's first column, and the aliases. Descriptions mention other flags.
+pub(super) fn first_columns(help: &str) -> BTreeSet<&str> {
+    help.lines()
+        .filter(|line| line.starts_with(' '))
+        .flat_map(|line| {
+            let is_description = line.starts_with("        ");
+            let column = line.trim().split("  ").next().filter(|_| !is_description);
+            column.into_iter().chain(line.split("[alias").nth(1))
+        })
+        .flat_map(|column| column.split([' ', ',', '[', ']', '=']))
+        .collect()
 }
 
 #[test]
@@ -32,19 +50,8 @@ fn commands_and_their_flags_stay() {
     needs::require!(Slow);
     for row in rows(include_str!("commands.txt")) {
         let (command, names) = row.split_once(": ").unwrap();
-        let flag = if command.ends_with(" options") { "" } else { " --help" };
-        let help = output(&format!("{command}{flag}"), &[]);
-        // Only the first column and the aliases count, because descriptions mention other flags.
-        let listed: BTreeSet<&str> = help
-            .lines()
-            .filter(|line| line.starts_with(' '))
-            .flat_map(|line| {
-                let is_description = line.starts_with("        ");
-                let column = line.trim().split("  ").next().filter(|_| !is_description);
-                column.into_iter().chain(line.split("[alias").nth(1))
-            })
-            .flat_map(|column| column.split([' ', ',', '[', ']', '=']))
-            .collect();
+        let help = help(command);
+        let listed = first_columns(&help);
         for name in names.split(' ') {
             assert!(listed.contains(name), "{command} lacks {name}:\n{help}");
         }
@@ -97,13 +104,21 @@ fn status_of(address: SocketAddr, method: &str, path: &str) -> io::Result<String
 #[test]
 fn routes_and_the_metrics_of_proxies_stay() {
     needs::require!(Slow);
+    let now = check_routes_and_list_metrics();
+    for row in rows(include_str!("metrics.txt")) {
+        assert!(now.iter().any(|found| found == row), "{row}: {now:#?}");
+    }
+}
+
+/// Returns the proxies' metrics, in the form of metrics.txt.
+pub(super) fn check_routes_and_list_metrics() -> Vec<String> {
     let [metrics, grpc_proxy, proxy] = [(); 3].map(|()| free_address());
     let listen_metrics = format!("--listen-metrics-urls=http://{metrics}");
     let mut setup = Setup::new(&["--enable-v2", "--enable-pprof", &listen_metrics]);
     setup.args.push(format!("--discovery-service=http://{}", setup.client));
     let (member, client, peer) = (setup.start(), setup.client, setup.peer);
     let start = |address, args: String| {
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command
             .env_clear()
             .current_dir(setup.temp.path())
@@ -148,28 +163,34 @@ fn routes_and_the_metrics_of_proxies_stay() {
     // The counter of dropped requests has no sample before the first.
     member.kill();
     assert!(http(proxy, "GET", "/v2/keys", &[]).status >= 500);
-    for row in rows(include_str!("metrics.txt")) {
-        let words = Vec::from_iter(row.split(' '));
-        let [port, name, kind, labels @ ..] = &words[..] else { panic!("too few columns: {row}") };
-        let path = if *port == "proxy" { "/metrics" } else { "/proxy/metrics" };
+    let mut all = Vec::new();
+    for (port, path) in [("grpc-proxy", "/proxy/metrics"), ("proxy", "/metrics")] {
         let page = http(ports[port], "GET", path, &[]).body;
-        assert!(page.contains(&format!("# TYPE {name} {kind}\n")), "{row}:\n{page}");
-        let sample = page.lines().rfind(|line| line.starts_with(name)).expect(row);
-        let found = sample.split(['{', ',']).filter_map(|pair| Some(pair.split_once('=')?.0));
-        assert!(BTreeSet::from_iter(found).iter().eq(labels), "{row}: {sample}");
+        for declared in page.lines().filter_map(|line| line.strip_prefix("# TYPE ")) {
+            let name = declared.split(' ').next().unwrap();
+            let Some(sample) = page.lines().rfind(|line| line.starts_with(name)) else { continue };
+            let labels = sample.split(['{', ',']).filter_map(|pair| Some(pair.split_once('=')?.0));
+            let words = [port, declared].into_iter().chain(BTreeSet::from_iter(labels));
+            all.push(Vec::from_iter(words).join(" "));
+        }
     }
+    all
+}
+
+/// A member's metrics, in the form of member-metrics.txt.
+pub(super) fn member_metrics() -> Vec<String> {
+    let described = CATALOGUE.iter().flat_map(|(_, group)| *group);
+    Vec::from_iter(described.map(|it| {
+        let labels = BTreeSet::from_iter(it.labels.iter().copied());
+        Vec::from_iter([it.name, it.kind].into_iter().chain(labels)).join(" ")
+    }))
 }
 
 /// `tests/features/metrics` compares `CATALOGUE` with the page. That table follows the product, and
 /// this list does not.
 #[test]
 fn the_metrics_of_a_member_stay() {
-    let described = CATALOGUE.iter().flat_map(|(_, group)| *group);
-    let all = described.map(|it| (it.name, it.kind, it.labels));
-    let now = BTreeSet::from_iter(all.map(|(name, kind, labels)| {
-        let labels = BTreeSet::from_iter(labels.iter().copied());
-        Vec::from_iter([name, kind].into_iter().chain(labels)).join(" ")
-    }));
+    let now = BTreeSet::from_iter(member_metrics());
     for row in rows(include_str!("member-metrics.txt")) {
         assert!(now.contains(row), "{row}");
     }
@@ -192,6 +213,12 @@ fn variables_for_the_flags_of_tools_stay() {
 #[test]
 fn json_output_and_audit_lines_keep_their_fields() {
     needs::require!(Slow);
+    run_json_steps();
+}
+
+/// Checks the steps of json.txt, and returns the fields that each has had.
+pub(super) fn run_json_steps() -> Vec<Fields> {
+    let mut found = Vec::new();
     let mut setup = Setup::new(&["--audit-log=audit.log"]);
     let (dir, endpoint) = (setup.temp.path().to_owned(), setup.client.to_string());
     let backup = format!("file://{}/backup", dir.display());
@@ -204,7 +231,7 @@ fn json_output_and_audit_lines_keep_their_fields() {
                 .replace("$ENDPOINT", &endpoint)
                 .replace("$UNUSED", &unused)
         });
-        let mut command = Command::new(BINARY);
+        let mut command = Command::new(binary());
         command.env_clear().current_dir(&dir).env("ETCDCTL_ENDPOINTS", &endpoint);
         let limit = format!("{}s", TIMEOUT.as_secs());
         command.env("ETCDCTL_DIAL_TIMEOUT", &limit).env("ETCDCTL_COMMAND_TIMEOUT", &limit);
@@ -226,11 +253,11 @@ fn json_output_and_audit_lines_keep_their_fields() {
                 values.for_each(|value| fields.add(&value.expect(line)));
             }
             match fields.lacks(released)[..] {
-                [] => Ok(text),
+                [] => Ok((text, fields)),
                 ref lacking => Err(format!("it lacks {lacking:?}: {fields:?}")),
             }
         };
-        let text = match line.strip_prefix("await ") {
+        let (text, fields) = match line.strip_prefix("await ") {
             Some(line) => wait_for(line, || run(line, code).and_then(with_fields)),
             None if line == "stop" => {
                 member.take().unwrap().stop();
@@ -239,7 +266,9 @@ fn json_output_and_audit_lines_keep_their_fields() {
             None => run(line, code).and_then(with_fields).expect(line),
         };
         std::fs::write(dir.join("output"), text).unwrap();
+        found.push(fields);
     }
+    found
 }
 
 /// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json`
@@ -247,6 +276,6 @@ fn json_output_and_audit_lines_keep_their_fields() {
 #[test]
 fn a_released_benchmark_report_is_read() {
     let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/released/report.json");
-    let output = Command::new(BINARY).args(["bench", "report", report]).output().unwrap();
+    let output = Command::new(binary()).args(["bench", "report", report]).output().unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("memory"), "{output:?}");
 }

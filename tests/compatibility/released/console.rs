@@ -58,7 +58,7 @@ impl Step {
         reply
     }
 
-    async fn watch(&self, page: &Browser) {
+    async fn watch(&self, page: &Browser) -> Fields {
         let mut socket = page.socket().await.unwrap();
         for request in &self.requests {
             socket.send(request.clone()).await;
@@ -70,25 +70,32 @@ impl Step {
             eprintln!("{message}");
             fields.add(&message);
         }
+        fields
     }
 }
 
-async fn run_steps(member: &Member, mut page: Browser) {
+/// Checks the steps of console.txt, and returns the fields of their replies.
+async fn run_steps(member: &Member, mut page: Browser) -> Vec<Fields> {
+    let mut found = Vec::new();
     let gateway = Browser::on_member(member.client_port);
     let mut plan = Value::Null;
     for text in include_str!("console.txt").split("\n$ ").skip(1) {
         let step = Step::parse(text, &plan);
+        let mut fields = Fields::default();
         if step.route.starts_with("/v3/") {
             let reply = gateway.send("POST", step.route, step.requests[0].to_string()).await;
             assert_eq!(reply.status, 200, "{text}: {reply:?}");
         } else if step.route == "watch" {
-            step.watch(&page).await;
+            fields = step.watch(&page).await;
         } else if !(step.marks.contains(&"backup") && page.is_on_member()) {
             let reply = step.call(&page).await;
             plan = reply.get("plan").cloned().unwrap_or(plan);
             page.token = reply["token"].as_str().map(str::to_owned).or(page.token);
+            fields.add(&reply);
         }
+        found.push(fields);
     }
+    found
 }
 
 fn backup_flag(name: &str, dir: &TempDir) -> String {
@@ -97,15 +104,23 @@ fn backup_flag(name: &str, dir: &TempDir) -> String {
 
 #[tokio::test]
 async fn the_api_stays_on_a_member() {
+    run_on_a_member().await;
+}
+
+pub(super) async fn run_on_a_member() -> Vec<Fields> {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir), LIMITS]).await;
-    run_steps(&member, Browser::on_member(member.client_port)).await;
+    run_steps(&member, Browser::on_member(member.client_port)).await
 }
 
 #[tokio::test]
 async fn the_api_stays_in_the_command() {
+    run_in_the_command().await;
+}
+
+pub(super) async fn run_in_the_command() -> Vec<Fields> {
     let dir = tempfile::tempdir().unwrap();
     let member = Member::with_flags(Kind::Redb, &[&backup_flag("--backup-to", &dir), LIMITS]).await;
     let flags = [format!("--endpoints={}", member.client_url()), backup_flag("--from", &dir)];
-    run_steps(&member, Browser::on_command(&flags)).await;
+    run_steps(&member, Browser::on_command(&flags)).await
 }

@@ -14,6 +14,10 @@ impl Fields {
         self.add_at("", value);
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     fn add_at(&mut self, path: &str, value: &Value) {
         let kind = match value {
             Value::Null => "any",
@@ -32,8 +36,20 @@ impl Fields {
         self.0.extend([kind, "any"].map(|kind| format!("{path}:{kind}")));
     }
 
-    /// Returns the words of `released` that no added value has.
+    /// Returns the numbers, texts and booleans whose paths `released` lacks.
+    pub fn beyond(&self, released: &str) -> Vec<String> {
+        let paths = released.split_whitespace().filter_map(|field| Some(field.rsplit_once(':')?.0));
+        let paths = BTreeSet::from_iter(paths);
+        let is_new = |field: &&String| {
+            let (path, kind) = field.rsplit_once(':').expect("a field has a type");
+            ["number", "text", "bool"].contains(&kind) && !paths.contains(path)
+        };
+        self.0.iter().filter(is_new).cloned().collect()
+    }
+
+    /// Returns the words of `released` that no added value has, but for those that end in `?`.
     pub fn lacks<'a>(&self, released: &'a str) -> Vec<&'a str> {
-        released.split_whitespace().filter(|field| !self.0.contains(*field)).collect()
+        let is_there = |field: &&str| field.ends_with('?') || self.0.contains(*field);
+        released.split_whitespace().filter(|field| !is_there(field)).collect()
     }
 }

@@ -1,11 +1,12 @@
 //! Guards the public Rust API by acting as an external program. It uses everything that releases
-//! 0.1 to 0.5 offer: the crates `engine-api`, `engine-conformance` and `quorate-proto`, and the
+//! have offered: the crates `engine-api`, `engine-conformance` and `quorate-proto`, and the
 //! modules `cli`, `config`, `daemon`, `engines` and `logging` of `quorate`. If a public item is
 //! removed, renamed or changes its type, these tests stop compiling. In that case fix the product,
 //! not the tests: keep the old name alongside the new one.
 //!
 //! `binary.rs` does the same for commands, routes, metrics and JSON output, and `console.rs` for
-//! the console's API. They start members, so they are modules of `tests/server.rs`.
+//! the console's API. `data.rs` opens what releases have written, and `record.rs` extends the
+//! lists. They start members, so they are modules of `tests/server.rs`.
 
 mod engine;
 mod items;

@@ -84,6 +84,7 @@ fields! {
     Extra { auto_repair_empty: bool, auto_repair_unmounted: bool, backup_allow_unencrypted: bool,
         backup_check_interval: Duration, backup_check_bytes: u64, hold_cluster_version: bool }
     Extra { allow_new_cluster: bool, force_new_cluster_bump_amount: u64, limits_file: PathBuf, recheck_watches: bool }
+    Extra { under_deployer: bool, is_called_etcd: bool }
     Quota { live: Option<u64>, physical: Option<u64> }
 }
 

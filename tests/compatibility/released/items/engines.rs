@@ -4,11 +4,11 @@ use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Op, OptionError, OptionKind, OptionSpec,
-    Options, Reclaim, Reclaimed, Survives, Table, View,
+    About, Batch, Compression, Durability, Engine, EngineError, InPlace, Op, OptionError,
+    OptionKind, OptionSpec, Options, Reclaim, Reclaimed, Survives, Table, ValueFile, View,
 };
 use engine_conformance::{Model, Rng, cases, crash, power_loss};
-use quorate::engines::{self, BuiltIn, Home};
+use quorate::engines::{self, BuiltIn, Estimator, Home, Overhead};
 
 use super::pin::*;
 
@@ -22,11 +22,15 @@ structs! {
     OptionSpec { name: &'static str, kind: OptionKind, default: &'static str, help: &'static str }
     Batch { ops: Vec<Op> }
     Reclaimed { before: u64, after: u64 }
+    ValueFile { value_bytes_min: usize, free_bytes: u64, other_free_bytes: u64 }
+    Overhead { paged_bytes_max: u64, slack_bytes_max: u64 }
     Home { dir: PathBuf, file: Option<&'static str> }
 }
 
 fields! {
     BuiltIn { about: &'static About }
+    Compression { is_on: bool, saved_bytes: u64, rewrite_bytes: u64, dictionaries: usize }
+    InPlace { free_bytes: u64, erases: bool }
 }
 
 enums! {
@@ -47,6 +51,7 @@ variants! {
 
 constants! {
     Table::ALL: [Table; 10];
+    Overhead::DEFAULT: Overhead;
     engines::DEFAULT: &BuiltIn;
     engines::ALL: &[&BuiltIn];
 }
@@ -138,6 +143,17 @@ functions! {
     Engine::others_read(&Model) -> bool;
     Engine::row_files(&Model) -> Vec<PathBuf>;
     Engine::size_after_reclaim(&Model) -> Result<u64, EngineError>;
+    Engine::reclaim_room(&Model) -> Option<u64>;
+    Engine::value_file(&Model) -> Option<ValueFile>;
+    Engine::compression(&Model) -> Option<Compression>;
+    Engine::in_place(&Model) -> Option<InPlace>;
+    Engine::shrink(&Model, bool) -> Result<Reclaimed, EngineError>;
+    View::length_hint(&Arc<dyn View>, Table, &[u8]) -> Result<Option<usize>, EngineError>;
+    Compression::extra_reclaim_bytes(Compression) -> u64;
+    InPlace::new(u64, bool) -> InPlace;
+    BuiltIn::overhead(&BuiltIn) -> Overhead;
+    BuiltIn::can_compress(&BuiltIn) -> bool;
+    BuiltIn::compresses_new(&BuiltIn, &Options) -> bool;
     Engine::has_checksums(&Model) -> bool;
     Engine::add_checksums(&Model, u64) -> Result<ControlFlow<()>, EngineError>;
     Engine::scrub(&Model, &mut Pace) -> Result<(), EngineError>;
@@ -152,7 +168,9 @@ implements! {
     [Clone + Eq + Send + Sync + std::error::Error]: OptionError;
     [Copy + Debug + Display + Eq + Send + Sync]: Reclaim, OptionKind;
     [Copy + Debug + Display + Hash + Ord + Send + Sync]: Survives, Table;
-    [Copy + Debug + Eq + Send + Sync]: Durability, Reclaimed;
+    [Copy + Debug + Eq + Send + Sync]: Durability, Reclaimed, ValueFile;
+    [Copy + Debug + Default + Eq + Send + Sync]: Compression, InPlace;
+    [Send]: Estimator, Overhead;
     [Copy + Debug + Send + Sync]: About, OptionSpec;
     [Debug + Default + Engine + Send + Sync]: Model;
     [Debug + Eq + Send + Sync]: BuiltIn;

@@ -14,6 +14,8 @@ structs! {
 constants! {
     json::MESSAGES_MAX: usize;
     quorate_proto::DESCRIPTORS: &[u8];
+    quorate_proto::PROBE_DISKS: &str;
+    quorate_proto::PROBE_FAILED: &str;
     quorate_proto::CODES: [&str; 17];
 }
 
