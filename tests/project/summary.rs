@@ -19,7 +19,8 @@ fn child() {
         }
         Ok("crashes") => std::process::exit(3),
         Ok("misses") => needs::require!(Program("sh"), Program("no-such-program")),
-        Ok("is forbidden") => return needs::forbidden("no mounts"),
+        Ok("is forbidden") => return needs::forbidden("this user may not mount file systems"),
+        Ok("is excused") => return needs::forbidden("this file system counts no reads"),
         Ok("is slow") => needs::require!(Slow),
         Ok("computes") => {
             // It ends after a second of CPU time, however long that takes.
@@ -94,9 +95,13 @@ fn a_missing_program_is_listed_and_fails_a_full_run() {
 }
 
 #[test]
-fn what_the_kernel_forbids_is_listed_and_passes_a_full_run() {
+fn a_skip_is_no_pass_and_a_full_run_accepts_only_listed_ones() {
+    let (passes, text) = summary("is excused", &[CHILD], &[("TEST_FULL", "1")]);
+    assert!(passes && text.starts_with("Tests: 0 passed, 0 failed, 1 skipped"), "{text}");
+    assert!(text.ends_with(" 1 this file system counts no reads"), "{text}");
+    assert!(summary("is forbidden", &[CHILD], &[]).0);
     let (passes, text) = summary("is forbidden", &[CHILD], &[("TEST_FULL", "1")]);
-    assert!(passes && text.ends_with(" 1 no mounts"), "{text}");
+    assert!(!passes && text.ends_with("lack:\n  this user may not mount file systems"), "{text}");
 }
 
 #[test]
