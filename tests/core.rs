@@ -18,5 +18,6 @@ mod internals {
 mod project {
     pub mod ci;
     pub mod lints;
+    pub mod release;
     pub mod summary;
 }
