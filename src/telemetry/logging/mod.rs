@@ -25,6 +25,7 @@ mod sink;
 pub mod terminal;
 mod timestamp;
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -114,7 +115,8 @@ impl Logging {
     }
 }
 
-/// Installs a panic hook that logs each panic. The panic then proceeds as usual.
+/// Installs a panic hook that logs each panic, under `RUST_BACKTRACE=1` with its backtrace. The
+/// panic then proceeds as usual.
 fn log_panics(seen_on_stderr: bool) {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
@@ -126,7 +128,10 @@ fn log_panics(seen_on_stderr: bool) {
         };
         let thread = std::thread::current();
         let name = thread.name().unwrap_or_default();
-        tracing::error!(target: PANIC, place, thread = name, panic = message, "panic");
+        let backtrace = Backtrace::capture();
+        let is_wanted = backtrace.status() == BacktraceStatus::Captured;
+        let stacktrace = is_wanted.then(|| backtrace.to_string());
+        tracing::error!(target: PANIC, place, thread = name, panic = message, stacktrace, "panic");
         if !seen_on_stderr {
             default(info);
         }
