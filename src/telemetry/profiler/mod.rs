@@ -3,6 +3,7 @@
 //! Only one profile can sample threads at a time. The functions that sample threads or symbolise
 //! addresses are blocking.
 
+mod debug_frames;
 pub mod format;
 mod sampler;
 mod stacks;

@@ -10,10 +10,11 @@ use std::path::PathBuf;
 
 use addr2line::Loader;
 use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, MayAllocateDuringUnwind, UnwindRegsNative, Unwinder,
-    UnwinderNative,
+    CacheNative, ExplicitModuleSectionInfo, FrameAddress, MayAllocateDuringUnwind,
+    UnwindRegsNative, Unwinder, UnwinderNative,
 };
 
+use super::debug_frames::DebugFrames;
 use super::sampler::StackSample;
 
 /// The maximum number of frames shown per stack. Deeper stacks, such as from recursion, are
@@ -52,6 +53,7 @@ type Bytes = &'static [u8];
 pub struct Stacks {
     modules: Vec<Module>,
     unwinder: UnwinderNative<Bytes, MayAllocateDuringUnwind>,
+    debug_frames: Option<DebugFrames>,
     cache: CacheNative<MayAllocateDuringUnwind>,
 }
 
@@ -61,11 +63,16 @@ impl Stacks {
         let mut stacks = Stacks {
             modules: Vec::new(),
             unwinder: UnwinderNative::new(),
+            debug_frames: None,
             cache: CacheNative::new(),
         };
         // SAFETY: the callback runs on this thread before the call returns, and `data` has the type
         // that it expects.
         unsafe { libc::dl_iterate_phdr(Some(note_module), (&raw mut stacks).cast()) };
+        // The executable comes first.
+        let program = stacks.modules.first();
+        stacks.debug_frames =
+            program.and_then(|it| DebugFrames::read(&it.file, it.base, it.range.clone()));
         stacks
     }
 
@@ -82,18 +89,22 @@ impl Stacks {
     /// call instruction.
     pub fn unwind(&mut self, copied: &StackSample) -> Vec<u64> {
         #[cfg(target_arch = "x86_64")]
-        let registers = UnwindRegsNative::new(copied.pc, copied.sp, copied.fp);
+        let mut registers = UnwindRegsNative::new(copied.pc, copied.sp, copied.fp);
         #[cfg(target_arch = "aarch64")]
-        let registers = UnwindRegsNative::new(copied.lr, copied.sp, copied.fp);
+        let mut registers = UnwindRegsNative::new(copied.lr, copied.sp, copied.fp);
         let mut read = |address| copied.word(address).ok_or(());
-        let mut frames =
-            self.unwinder.iter_frames(copied.pc, registers, &mut self.cache, &mut read);
-        let mut addresses = Vec::new();
-        // An error means that the copied stack has ended, or that the code has no unwind table.
-        while let Ok(Some(frame)) = frames.next()
+        let (mut next, mut addresses) = (Some(FrameAddress::InstructionPointer(copied.pc)), vec![]);
+        while let Some(frame) = next
             && addresses.len() < DEPTH_MAX
         {
-            addresses.push(frame.address_for_lookup());
+            let (address, cache) = (frame.address_for_lookup(), &mut self.cache);
+            addresses.push(address);
+            let caller = match self.debug_frames.as_ref().and_then(|it| it.unwinder_for(address)) {
+                Some(unwinder) => unwinder.unwind_frame(frame, &mut registers, cache, &mut read),
+                None => self.unwinder.unwind_frame(frame, &mut registers, cache, &mut read),
+            };
+            // An error means that the copied stack has ended, or that the code has no unwind table.
+            next = caller.ok().flatten().and_then(FrameAddress::from_return_address);
         }
         addresses
     }

@@ -196,7 +196,10 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
     let setup = Setup::new(&["--enable-pprof"]);
     let daemon = setup.start();
     assert_eq!(daemon.http("/debug/pprof/").status, 200);
-    assert!(daemon.http("/debug/pprof/goroutine?debug=2").body.contains("(raft):"));
+    let threads = daemon.http("/debug/pprof/goroutine?debug=2").body;
+    // The stack has to lead through the C library's system call to its caller.
+    let raft = threads.split("\n\n").find(|thread| thread.contains("(raft):")).expect(&threads);
+    assert!(raft.contains("tokio::runtime"), "{raft}");
     let Some(mut tool) = crate::kit::peers::pprof() else { return };
     let url = format!("http://{}/debug/pprof/profile?seconds=2", setup.client);
     // A debug build takes its time to name functions.
