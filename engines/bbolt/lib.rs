@@ -257,6 +257,7 @@ impl Engine for Bbolt {
         let mut held = |table, key: &[u8]| newest.get(table, key);
         let batch = &*LONG_KEYS.fold(batch, &mut held).map_err(|error| self.poison.stop(error))?;
         drop(newest);
+        writer.committer.put_in_use();
         let changed =
             writer.committer.commit(batch, durability).map_err(|error| self.poison.stop(error))?;
         self.note_checksums(&writer.committer);

@@ -18,18 +18,26 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// Rewrites begin below the first of these amounts of free space, and end at the second.
 const BEGIN_BYTES: u64 = 48 << 20;
 const END_BYTES: u64 = 80 << 20;
-/// A rewrite first takes space, and this much has to remain for the WAL and for commits.
+/// The first rewrite takes space before it frees any, and this much has to remain for the WAL and
+/// for commits.
 const FREE_BYTES_MIN: u64 = 12 << 20;
+/// Later ones free at once what they take, so they go on below that, one chunk at a time. Otherwise
+/// a disk that has once been that full would never get its blocks back.
+const ALIGNED_FREE_BYTES_MIN: u64 = 3 << 20;
+/// They have met blocks that a snapshot shares if the disk loses this much meanwhile.
+const LOSS_BYTES_MAX: u64 = 3 << 20;
 /// The writes after which the disk is measured again.
 const ROUND_BYTES: u64 = 2 << 20;
 
 /// Releases the old blocks of one file. Nothing else may write to that file during a call.
 #[derive(Default, Debug)]
 pub struct ExtentRewriter {
-    /// Whether each extent is one chunk, but for those of this round.
+    /// Whether each extent is one chunk, but for those in `chunks`.
     is_aligned: bool,
-    /// The numbers of the chunks that this round has written to.
+    /// The numbers of the chunks that have been written to since the last rewrite.
     chunks: BTreeSet<u64>,
+    /// The bytes of those writes.
+    unreleased: u64,
     /// The bytes of this round.
     written: u64,
 }
@@ -50,17 +58,23 @@ impl ExtentRewriter {
     /// Releases the old blocks of the recorded writes, if the disk needs them. Returns false if the
     /// disk has no room for that, as when a snapshot shares the old blocks.
     pub fn end_round(&mut self, file: &File) -> io::Result<bool> {
-        let (round, free) = (std::mem::take(self), measure(file)?.free_bytes);
-        if round.is_aligned && free < END_BYTES {
-            self.is_aligned = true;
-            return rewrite(file, round.chunks);
+        let free = measure(file)?.free_bytes;
+        self.unreleased += std::mem::take(&mut self.written);
+        if !self.is_aligned || free >= END_BYTES {
+            *self = ExtentRewriter::default();
+            return Ok(free >= BEGIN_BYTES || self.rewrite_all(file)?);
         }
-        Ok(free >= BEGIN_BYTES || self.rewrite_all(file)?)
+        // Scattered writes soon touch every chunk, so each rewrite should release many of them.
+        if self.unreleased < free.saturating_sub(FREE_BYTES_MIN) / 4 {
+            return Ok(true);
+        }
+        self.is_aligned = rewrite(file, std::mem::take(self).chunks, true)?;
+        Ok(self.is_aligned)
     }
 
     /// Releases the old blocks of the whole file. Returns as [`Self::end_round`].
     pub fn rewrite_all(&mut self, file: &File) -> io::Result<bool> {
-        let is_aligned = rewrite(file, 0..file.metadata()?.len().div_ceil(CHUNK_BYTES))?;
+        let is_aligned = rewrite(file, 0..file.metadata()?.len().div_ceil(CHUNK_BYTES), false)?;
         *self = ExtentRewriter { is_aligned, ..Self::default() };
         Ok(is_aligned)
     }
@@ -70,18 +84,26 @@ fn measure(file: &File) -> io::Result<FileSystem> {
     Ok(rustix::fs::fstatfs(file)?.into())
 }
 
-/// Returns how many chunks may be written until the next call.
-fn sync_for_room(file: &File) -> io::Result<u64> {
-    show_freed_blocks(file);
-    Ok(measure(file)?.free_bytes.saturating_sub(FREE_BYTES_MIN) / 2 / CHUNK_BYTES)
-}
-
-fn rewrite(file: &File, chunks: impl IntoIterator<Item = u64>) -> io::Result<bool> {
+/// Returns whether there was room for all `chunks`. The file's other extents may be `is_aligned`.
+fn rewrite(
+    file: &File,
+    chunks: impl IntoIterator<Item = u64>,
+    is_aligned: bool,
+) -> io::Result<bool> {
+    let mut floor = None;
+    // Returns how many chunks may be written until the next call.
+    let mut sync_for_room = || {
+        show_freed_blocks(file);
+        let free = measure(file)?.free_bytes;
+        let floor = *floor.get_or_insert(free.min(FREE_BYTES_MIN).saturating_sub(LOSS_BYTES_MAX));
+        let goes_on = is_aligned && free >= floor.max(ALIGNED_FREE_BYTES_MIN);
+        io::Result::Ok((free.saturating_sub(FREE_BYTES_MIN) / 2 / CHUNK_BYTES).max(goes_on.into()))
+    };
     let (end, mut buffer) = (file.metadata()?.len(), vec![0; CHUNK_BYTES as usize]);
     let mut room = 0;
     for start in chunks.into_iter().map(|it| it * CHUNK_BYTES).filter(|start| *start < end) {
         if room == 0 {
-            room = sync_for_room(file)?;
+            room = sync_for_room()?;
         }
         if room == 0 {
             return Ok(false);
@@ -96,5 +118,5 @@ fn rewrite(file: &File, chunks: impl IntoIterator<Item = u64>) -> io::Result<boo
             room -= 1;
         }
     }
-    Ok(sync_for_room(file)? > 0)
+    Ok(sync_for_room()? > 0)
 }

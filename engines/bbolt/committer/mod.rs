@@ -23,7 +23,7 @@ use std::fs::File;
 use std::hash::{BuildHasher, RandomState};
 use std::ops::{ControlFlow, Range};
 use std::path::Path;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
@@ -68,8 +68,8 @@ pub(crate) struct Committer {
     written: Vec<Range<u64>>,
     /// The pages that may be in use but have no checksum yet.
     unsummed: Range<u64>,
-    /// Set during a shrink on a file system that copies on write, with a handle of the file.
-    extents: Option<(ExtentRewriter, File)>,
+    /// Set once the file is in use. It has a value on a file system that copies on write.
+    extents: OnceLock<Option<(ExtentRewriter, File)>>,
     store: Arc<Store>,
     settings: Settings,
     version: Version,
@@ -162,7 +162,7 @@ impl Committer {
             log,
             written: Vec::new(),
             unsummed,
-            extents: None,
+            extents: OnceLock::new(),
             store,
             settings,
             version,
@@ -507,13 +507,22 @@ impl Committer {
         }
         let at = id * self.store.page_bytes as u64;
         self.store.disk.write_at(parts, at).map_err(|error| self.store.io("write", error))?;
-        if let Some((rewriter, file)) = &mut self.extents
+        if let Some(Some((rewriter, file))) = self.extents.get_mut()
             && rewriter.wrote(at..at + parts.iter().map(|part| part.len() as u64).sum::<u64>())
         {
-            // Without room for this, the next step is refused.
+            // Without room for this, the next commit waits, or the next step is refused.
             rewriter.end_round(file).map_err(|error| self.store.io("write", error))?;
         }
         Ok(())
+    }
+
+    /// Marks this file as the one that the engine serves from. A file that is only being loaded
+    /// overwrites little, so its old extents need no release.
+    pub(crate) fn put_in_use(&self) {
+        self.extents.get_or_init(|| {
+            let file = File::options().read(true).write(true).open(&self.store.path).ok()?;
+            Some((ExtentRewriter::of(&file)?, file))
+        });
     }
 
     fn sync(&self) -> Result<(), EngineError> {

@@ -1,11 +1,9 @@
 //! The changes with which a shrink moves pages. None of them changes a row.
 
-use std::fs::File;
 use std::ops::{Bound, ControlFlow, Range};
 
 use bytes::Bytes;
 use engine_api::{EngineError, Table};
-use engine_shared::extents::ExtentRewriter;
 
 use super::Committer;
 use crate::tree::{Change, Kind, Root, Tree};
@@ -25,13 +23,7 @@ impl Committer {
     /// each one would leave a long gap among the packed pages.
     pub(crate) fn set_shrinking(&mut self, is_shrinking: bool) {
         self.space.set_shrinking(is_shrinking);
-        if !is_shrinking {
-            self.extents = None;
-        } else if self.extents.is_none()
-            && let Ok(file) = File::options().read(true).write(true).open(&self.store.path)
-        {
-            self.extents = ExtentRewriter::of(&file).map(|rewriter| (rewriter, file));
-        }
+        self.put_in_use();
     }
 
     /// Runs `work`, and makes a durable commit.

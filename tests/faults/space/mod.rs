@@ -1,6 +1,7 @@
 //! Tests members on real file systems that fill up or hang.
 
 mod cluster;
+mod extents;
 mod file_systems;
 mod shrink;
 mod snapshots;
