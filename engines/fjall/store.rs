@@ -294,7 +294,7 @@ impl Shared {
         }
     }
 
-    fn compact(&self) -> Result<(), EngineError> {
+    pub(crate) fn compact(&self) -> Result<(), EngineError> {
         /// A flush adds a single run, which makes at most one step in each level necessary.
         const STEPS: usize = 7;
 

@@ -219,9 +219,13 @@ fn the_room_does_not_grow_with_the_store() {
 #[test]
 fn every_state_between_two_changes_is_sound() {
     let prepared = tempfile::tempdir().unwrap();
-    let engine = open_full(prepared.path());
+    let engine = open_small(prepared.path());
     let mut history = History::new(8);
     history.append(&engine, 400, 3300);
+    // The background compaction may be late, and level 0 alone would take a single merge.
+    space::flush(&engine).unwrap();
+    engine.shared.compact().unwrap();
+    engine.shared.disk.leave(prepared.path(), 0);
     history.put(&engine, (0..400).step_by(5), 1000);
     history.delete(&engine, (0..400).step_by(3));
     free_journal(&engine);
