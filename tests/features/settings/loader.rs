@@ -1108,7 +1108,7 @@ fn the_process_ends_as_etcd_does() {
         (output.status.code(), text(output.stdout), text(output.stderr))
     };
     let (code, out, err) = answer(&["--version"], &[]);
-    assert_eq!((code, out.lines().count(), err.as_str()), (Some(0), 5, ""));
+    assert_eq!((code, out.lines().count(), err.as_str()), (Some(0), 6, ""));
     let (code, out, err) = answer(&["--help"], &[]);
     assert_eq!((code, err.as_str()), (Some(0), quorate_config::help::USAGE));
     assert_eq!(out, quorate_config::help::help());
