@@ -1,6 +1,6 @@
 //! Tests defragmentation on a volume that has no room for a copy.
 //!
-//! With `STORE_MIB=1800`, the store takes 90 % of its volume. The test prints the time of each
+//! With `STORE_MIB=600`, the store takes 90 % of its volume. The test prints the time of each
 //! defragmentation, and the latency of the writes meanwhile. `QUORATE_TEST_BINARY` names a release
 //! build for that, and `SHRINK_RELEASE` an older release that has to open the shrunk files.
 
