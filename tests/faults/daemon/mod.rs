@@ -10,6 +10,7 @@ mod full;
 mod index;
 mod limits;
 mod pages;
+mod panic;
 mod paths;
 mod remedies;
 mod signals;
