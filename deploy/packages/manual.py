@@ -1,4 +1,4 @@
-"""The manual pages and the completions of shells, made from what `quorate --help` prints."""
+"""The manual pages, made from what `quorate --help` prints, and the completions of shells."""
 
 import re
 import subprocess
@@ -22,8 +22,10 @@ TOOLS = {
 class Manual:
     """The commands and flags of the program."""
 
-    def __init__(self, usage, flags, tools, version):
+    def __init__(self, usage, flags, tools, version, completions):
         self.version = version
+        # The script for each shell.
+        self.completions = completions
         self.commands = []
         for line in usage.splitlines():
             if found := re.fullmatch(r"  (quorate.*?)  +(\S.*)", line):
@@ -55,12 +57,13 @@ class Manual:
         told = ask()
         told.check_returncode()
         tools = {word: ask(*words) for word, (_, words) in TOOLS.items()}
-        # Release 0.1.0 lacks some tools.
+        # Older releases lack some tools.
         tools = {word: tool.stdout for word, tool in tools.items() if tool.returncode == 0}
-        return cls(told.stderr, told.stdout, tools, version)
-
-    def flags(self):
-        return [flag for _, flags in self.groups for flag in flags]
+        scripts = {
+            shell: subprocess.check_output([program, "ctl", "completion", shell], text=True, timeout=60)
+            for shell in ("bash", "zsh", "fish")
+        }
+        return cls(told.stderr, told.stdout, tools, version, scripts)
 
     def words(self):
         """The first words that choose a program, with what it does."""
@@ -109,86 +112,12 @@ class Manual:
         lines.append("/usr/share/doc/quorate/docs")
         return "\n".join(lines) + "\n"
 
-    def bash(self):
-        names = " ".join(f"--{flag.name}" for flag in self.flags())
-        paths = "|".join(f"--{flag.name}" for flag in self.flags() if takes_path(flag))
-        return BASH.format(words=" ".join(self.words()), names=names, paths=paths)
-
-    def zsh(self):
-        words = "\n".join(f"    {quoted(f'{word}:{text}')}" for word, text in self.words().items())
-        flags = []
-        for flag in self.flags():
-            value = f":{flag.value}:" if flag.value else ""
-            value += "_files" if takes_path(flag) else ""
-            flags.append("    " + quoted(f"--{flag.name}{'=' if value else ''}[{summary(flag, '[]:')}]{value}"))
-        return ZSH.format(words=words, flags=" \\\n".join(flags))
-
-    def fish(self):
-        lines = ["# Completions of quorate for fish.", "complete -c quorate -f"]
-        for word, text in self.words().items():
-            lines.append(f"complete -c quorate -n __fish_use_subcommand -a {word} -d {quoted(text)}")
-        for flag in self.flags():
-            how = " -r" if flag.value else ""
-            how += " -F" if takes_path(flag) else ""
-            lines.append(f"complete -c quorate -l {flag.name}{how} -d {quoted(summary(flag))}")
-        return "\n".join(lines) + "\n"
-
 
 FILES = {
     "/etc/quorate/quorate.yml": "The configuration of the service.",
     "/etc/quorate/proxy.env": "The flags of the service quorate\\-proxy.",
     "/var/lib/quorate": "The data of the service. No removal of the package deletes it.",
 }
-
-BASH = """\
-# Completions of quorate for bash.
-_quorate() {{
-    local word=${{COMP_WORDS[COMP_CWORD]}} before=${{COMP_WORDS[COMP_CWORD - 1]}}
-    if [[ $before == = ]]; then before=${{COMP_WORDS[COMP_CWORD - 2]}}; fi
-    if [[ $word == = ]]; then word=; fi
-    case $before in
-    {paths}) mapfile -t COMPREPLY < <(compgen -f -- "$word") ;;
-    *)
-        local words="{names}"
-        if [[ $COMP_CWORD == 1 ]]; then words="{words} $words"; fi
-        mapfile -t COMPREPLY < <(compgen -W "$words" -- "$word")
-        ;;
-    esac
-}}
-complete -o filenames -F _quorate quorate
-"""
-
-ZSH = """\
-#compdef quorate
-# Completions of quorate for zsh.
-_quorate() {{
-  local -a words=(
-{words}
-  )
-  if (( CURRENT == 2 )) && [[ $PREFIX != -* ]]; then
-    _describe command words
-    return
-  fi
-  _arguments \\
-{flags}
-}}
-_quorate "$@"
-"""
-
-
-def takes_path(flag):
-    return flag.value == "path" or flag.name == "config-file"
-
-
-def summary(flag, without=""):
-    """The first sentence of a flag's help, without the characters that a shell would read."""
-    text = re.split(r"[.;:] ", " ".join(flag.help) + " ")[0]
-    return "".join(c for c in text if c not in without)
-
-
-def quoted(text):
-    """`text` as a word of a shell."""
-    return "'" + text.replace("'", "'\\''") + "'"
 
 
 def roff(text):

@@ -38,9 +38,9 @@ def tarball(release, binary, manual):
         tree.file(name, text)
     for name, page in manual.pages().items():
         tree.file(f"share/man/man{name[-1]}/{name}", page)
-    tree.file("share/completions/quorate.bash", manual.bash())
-    tree.file("share/completions/_quorate", manual.zsh())
-    tree.file("share/completions/quorate.fish", manual.fish())
+    tree.file("share/completions/quorate.bash", manual.completions["bash"])
+    tree.file("share/completions/_quorate", manual.completions["zsh"])
+    tree.file("share/completions/quorate.fish", manual.completions["fish"])
     for source in sorted((REPOSITORY / "deploy/systemd").iterdir()):
         tree.file(f"systemd/{source.name}", source.read_bytes(), source.stat().st_mode & 0o755)
     return tree

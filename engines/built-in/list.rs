@@ -26,6 +26,11 @@ enum Form {
     Json,
 }
 
+/// Returns the definition of the flags.
+pub fn command() -> clap::Command {
+    <Cli as clap::CommandFactory>::command()
+}
+
 /// Runs the command line `args`. The exit code is 2 for a wrong command line, and 1 if the output
 /// cannot be written.
 pub fn run(args: &[String]) -> ExitCode {

@@ -35,7 +35,7 @@ const CHOICES: &Choices<'static> = &[
 
 /// Adds the choices to `command` for the script generator. The real parser cannot declare them,
 /// because it also accepts other spellings and rejects invalid values with etcdctl's messages.
-fn with_choices(command: Command, choices: &Choices<'_>) -> Command {
+pub fn with_choices(command: Command, choices: &Choices<'_>) -> Command {
     let command = command.mut_args(|arg| {
         match choices.iter().find(|(flag, _)| arg.get_long() == Some(*flag)) {
             Some((_, words)) => {
@@ -74,6 +74,11 @@ pub fn script(
 /// command.
 fn command() -> Command {
     Cli::command().disable_help_flag(true).disable_help_subcommand(true)
+}
+
+/// Returns the command tree with the values that completion offers.
+pub fn completed_command() -> Command {
+    with_choices(command(), CHOICES)
 }
 
 pub fn run(program: &str, args: &CompletionArgs) -> Result<(), Failure> {

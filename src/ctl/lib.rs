@@ -53,7 +53,7 @@ use failure::{Exit, Failure};
 use globals::Globals;
 use output::tell;
 
-pub use completion::script as completion;
+pub use completion::{completed_command, script as completion, with_choices};
 pub use output::drawn as table;
 pub use values::size;
 pub use web_console::command as console_command;

@@ -60,11 +60,13 @@ pub fn program(args: &[String]) -> Program<'_> {
 pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
     let (own, rest) = args.split_first()?;
     let name = Path::new(own).file_name()?;
+    let is_link = name == "etcdctl" || name.to_str().is_some_and(quorate_utl::is_link);
+    if !is_link && let Some(code) = crate::completion::run(rest) {
+        return Some(code);
+    }
     let (program, rest) = match rest {
         _ if name == "etcdctl" => ("etcdctl", rest),
-        [first, rest @ ..]
-            if first == "console" && !name.to_str().is_some_and(quorate_utl::is_link) =>
-        {
+        [first, rest @ ..] if first == "console" && !is_link => {
             end_by_signals();
             return Some(quorate_ctl::run_console(rest));
         }

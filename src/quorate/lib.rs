@@ -14,6 +14,7 @@
 //! them as an external program would.
 
 pub mod cli;
+mod completion;
 pub mod daemon;
 #[doc(hidden)]
 pub mod local_cluster;

@@ -101,6 +101,14 @@ pub fn command() -> clap::Command {
     quorate_flags::command::with_rules(Cli::command())
 }
 
+/// The commands and their flags, with the values that completion offers.
+pub fn completed_command() -> clap::Command {
+    let engines: Vec<&str> = engine_built_in::ALL.iter().map(|engine| engine.name()).collect();
+    let choices =
+        [("write-out", &["fields", "json", "simple", "table"][..]), ("engine", &engines[..])];
+    quorate_ctl::with_choices(command(), &choices)
+}
+
 /// Prints the help, or a usage error with a suggestion of the closest valid word.
 fn explain(error: &clap::Error) -> ExitCode {
     let is_help = error.kind() == ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand;
@@ -179,14 +187,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             print_converted(&converted, json)?;
         }
         Task::Completion(args) => {
-            let engines: Vec<&str> =
-                engine_built_in::ALL.iter().map(|engine| engine.name()).collect();
-            let choices = [
-                ("write-out", &["fields", "json", "simple", "table"][..]),
-                ("engine", &engines[..]),
-            ];
-            let command = self::command();
-            let script = quorate_ctl::completion(command, program, &args.shell, &choices);
+            let script = quorate_ctl::completion(completed_command(), program, &args.shell, &[]);
             print(&String::from_utf8_lossy(&script.expect("the argument has no other values")))?;
         }
         Task::Version => {

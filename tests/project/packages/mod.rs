@@ -324,19 +324,33 @@ fn the_manual_and_the_completions_know_every_flag() {
     }
     let completed = |words: &str| {
         let ask = format!(
-            "source \"$0\"; COMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); _quorate; \
-             echo \"${{COMPREPLY[@]}}\""
+            "source \"$0\"; COMP_WORDS=({words}); COMP_CWORD=$((${{#COMP_WORDS[@]}} - 1)); \
+             _quorate quorate \"${{COMP_WORDS[-1]}}\" \"${{COMP_WORDS[-2]}}\"; echo \"${{COMPREPLY[@]}}\""
         );
         run(Command::new("bash").args(["-c", &ask]).arg(share.join("completions/quorate.bash")))
     };
-    assert_eq!(completed("quorate local"), "local-cluster\n");
-    assert_eq!(
-        completed("quorate --name a --snapshot-c"),
-        "--snapshot-count --snapshot-catchup-entries\n"
-    );
     let temp = packages.temp.path().display();
-    assert_eq!(completed(&format!("quorate --data-dir {temp}/pap")), format!("{temp}/papers\n"));
-    assert_eq!(completed(&format!("quorate --data-dir = {temp}/pap")), format!("{temp}/papers\n"));
+    for (typed, offered) in [
+        ("local", "local-cluster"),
+        ("--name a --snapshot-c", "--snapshot-count --snapshot-catchup-entries"),
+        ("serve --founding", "--founding-record"),
+        ("ctl mem", "member"),
+        ("ctl member add --le", "--learner"),
+        ("ctl get --order D", "DESCEND"),
+        ("utl snapshot res", "restore"),
+        ("rehearse --mani", "--manifest"),
+        ("bench eng", "engines"),
+        ("local-cluster --mem", "--members"),
+        ("grpc-proxy st", "start"),
+        (&format!("--data-dir {temp}/pap"), &format!("{temp}/papers")),
+    ] {
+        assert_eq!(completed(&format!("quorate {typed}")).trim_end(), offered, "{typed}");
+    }
+    let offered = completed("quorate ''");
+    for line in quorate_config::help::USAGE.lines().skip(1) {
+        let word = line.split_whitespace().nth(1).unwrap().trim_matches(['[', ']']);
+        assert!(offered.split_whitespace().any(|it| it == word), "no {word} in {offered}");
+    }
 }
 
 #[test]
