@@ -536,3 +536,7 @@ quorate:
   # Let gRPC clients of `proxy` act as the user that the proxy's certificate names (docs/proxies.md).
   # Risk: with true, whoever reaches the proxy has that user's rights, without a login.
   proxy-allow-cert-common-name: false
+
+  # In a pod: the ConfigMap in which the members record that their cluster is founded. The Helm chart sets it.
+  # Empty: none. Risk: a member without data waits while it cannot reach Kubernetes' API.
+  founding-record: ""

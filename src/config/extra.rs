@@ -27,6 +27,8 @@ pub struct Extra {
     pub backup_check_bytes: u64,
     /// How far `--force-new-cluster` raises the revision.
     pub force_new_cluster_bump_amount: u64,
+    /// The Kubernetes ConfigMap that records that the cluster has been founded. Empty for none.
+    pub founding_record: String,
     /// Whether to keep the current cluster version, so that a rollback to etcd stays possible.
     pub hold_cluster_version: bool,
     /// The file with the limits by prefix, user and address. Empty for none.
@@ -89,6 +91,7 @@ impl Default for Extra {
             backup_check_interval_text: "1h".to_owned(),
             backup_check_bytes: 4 << 30,
             force_new_cluster_bump_amount: 0,
+            founding_record: String::new(),
             hold_cluster_version: false,
             limits_file: PathBuf::new(),
             member_list_without_login: false,

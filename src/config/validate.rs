@@ -99,6 +99,15 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             return Err(ConfigError::FlagValue { flag, value: bytes.to_string(), what });
         }
     }
+    let record = &config.extra().founding_record;
+    if !record.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.')) {
+        let what = "want the name of a ConfigMap: lower-case letters, digits, - and .".to_owned();
+        return Err(ConfigError::FlagValue {
+            flag: "founding-record",
+            value: record.clone(),
+            what,
+        });
+    }
     config.extra_mut().validate_backup()?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {

@@ -444,6 +444,46 @@ fn who_waits_for_the_log_of_its_cluster_says_so() {
 }
 
 #[test]
+fn founders_wait_beside_another_cluster_and_then_join_it_in_turn() {
+    needs::require!(Slow);
+    let mut setups = ["a", "b", "c"].map(|name| Setup { name: name.to_owned(), ..Setup::new(&[]) });
+    let first = setups[0].start();
+    let list = setups.each_ref().map(|it| format!("{}={}", it.name, it.peer_url())).join(",");
+    let later = &mut setups[1..];
+    later.iter_mut().for_each(|setup| setup.initial_cluster = Some(list.clone()));
+    let mut founders = Vec::from_iter(later.iter().map(Setup::spawn));
+    for founder in &mut founders {
+        founder.wait_logged(
+            "waiting to found a cluster, because a listed peer answers for another one",
+        );
+        // By now they would have elected a leader.
+        founder.wait_logged("failed to publish local member to cluster through raft");
+    }
+    drop(founders);
+
+    // This is the advice in their log.
+    for setup in later {
+        std::fs::remove_dir_all(&setup.data).unwrap();
+        setup.args = vec!["--initial-cluster-state=existing".to_owned()];
+    }
+    let members = setups[1..].iter().map(|setup| {
+        let add = ["ctl", "member", "add", &setup.name, "--peer-urls", &setup.peer_url()];
+        wait_for("the addition", || {
+            let mut ctl = Command::new(binary());
+            ctl.args(add).arg(format!("--endpoints={}", first.client));
+            let output = ctl.output().unwrap();
+            if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+        });
+        setup.start()
+    });
+    let members: Vec<_> = members.collect();
+    crate::kit::process::runtime().block_on(async {
+        first.client().put("key", "value").await.unwrap();
+        assert!(members[1].client().get("key").await.unwrap().is_some());
+    });
+}
+
+#[test]
 fn a_real_etcd_tells_who_joins() {
     needs::require!(Etcd34);
     let etcd_setup = Setup::new(&[]);

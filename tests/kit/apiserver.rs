@@ -101,6 +101,10 @@ impl ApiServer {
         server
     }
 
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// Starts a kube-controller-manager with these controllers, as the administrator. The test
     /// needs `Program("kube-controller-manager")`.
     pub fn start_controllers(&self, deck: &Deck, controllers: &str) -> Process {

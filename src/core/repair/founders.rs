@@ -20,6 +20,9 @@ pub struct Newcomer {
     pub revision: Option<i64>,
     /// The identity of its restore; `None` until the engine is open.
     pub restore: Option<RestoreId>,
+    /// The listed peers whose last answer was for another cluster. A peer that falls silent stays
+    /// here, because it may only be restarting.
+    pub foreign: BTreeMap<MemberId, ClusterId>,
 }
 
 /// The cluster as a peer describes it.
@@ -50,6 +53,8 @@ pub enum Ignored {
     Objection(Objection),
     /// This peer descends from another restore.
     OtherRestore(MemberId),
+    /// This peer answers for another cluster, beside which no second one is founded.
+    OtherCluster(MemberId, ClusterId),
 }
 
 /// The result of a round of queries that has not stopped the member.
@@ -78,8 +83,10 @@ impl Newcomer {
         heard.extend(dials.iter().filter(agrees).map(|(peer, _)| *peer));
         for (peer, cluster) in answers {
             if cluster.cluster_id != self.cluster_id {
+                self.foreign.insert(peer, cluster.cluster_id);
                 continue;
             }
+            self.foreign.remove(&peer);
             let listed = Situation::Running { is_listed: true };
             let is_trusted = may_stop_or_overwrite(self.restore, cluster.restore, listed);
             match self.agrees(peer, &cluster, &share_url) {
@@ -95,6 +102,17 @@ impl Newcomer {
                 Err(objection) if is_trusted => return Err(objection),
                 Err(objection) => ignored = Some(Ignored::Objection(objection)),
             }
+        }
+        // The members of a restore replace a cluster on purpose, and a late founder founds nothing.
+        let is_founded = self.members.iter().any(|it| has_run(&self.members, MemberId(it.id)));
+        if let Some((peer, cluster)) = self.foreign.first_key_value()
+            && !self.is_restored
+            && !is_founded
+        {
+            return Ok(Tally {
+                is_quorum: false,
+                ignored: Some(Ignored::OtherCluster(*peer, *cluster)),
+            });
         }
         let voters = self.members.iter().filter(|member| !member.is_learner);
         let agreeing = voters.clone().filter(|voter| heard.contains(&MemberId(voter.id)));

@@ -13,6 +13,7 @@ mod dry_run;
 mod election_ticks;
 mod error;
 mod forcing;
+mod founding_record;
 mod launch;
 mod listeners;
 mod memory;
@@ -26,7 +27,6 @@ mod serve;
 mod space;
 mod standby;
 mod start;
-mod systemd;
 
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
@@ -39,8 +39,8 @@ use crate::signals;
 use error::StartError;
 
 pub(crate) use dry_run::DRY_RUN;
+pub use quorate_telemetry::systemd::notify_ready;
 pub use reexec::enable_reexec;
-pub use systemd::notify_ready;
 
 /// The last log message of a member that fails to start. etcd's message begins with these words
 /// whatever the cause, and scripts match on them. The part in brackets is for readers who have

@@ -138,7 +138,8 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version)));
     let founds_alone = config.cluster.initial.len() == 1
         && config.cluster.state == quorate_config::ClusterState::New
-        && config.extra().allow_new_cluster;
+        && config.extra().allow_new_cluster
+        && config.extra().founding_record.is_empty();
     metrics.founds_alone.set(f64::from(u8::from(founds_alone)));
     if shared.holds_version {
         match now.members.cluster_version {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use actix::prelude::*;
+use quorate_config::Config;
 use quorate_core::repair::Finding;
 use quorate_server::actors::applier::SaveIndex;
 use quorate_server::actors::backup::{BackupShipper, ShipRest};
@@ -22,13 +23,14 @@ use quorate_server::runtime::spawn::{Arbiters, blocking, task};
 use quorate_server::state::shared::Shared;
 use quorate_signals::StopSignals;
 use quorate_telemetry::logging::with_causes;
+use quorate_telemetry::systemd;
 use tokio::sync::{mpsc, oneshot};
 
 use super::election_ticks::advance_ticks;
+use super::founding_record::FoundingRecord;
 use super::listeners::Listeners;
 use super::ports::Port;
 use super::start::Process;
-use super::systemd::notify_ready;
 use super::{ExitReason, report};
 use crate::signals;
 
@@ -44,6 +46,8 @@ const LAST_SPANS: Duration = Duration::from_secs(2);
 
 /// How long shutdown waits to upload the last writes to the backup store.
 const LAST_SEGMENT: Duration = Duration::from_secs(2);
+
+const NO_QUORUM: &str = "waiting for a quorum: start the other members";
 
 /// A started member.
 pub(super) struct Daemon {
@@ -77,6 +81,8 @@ impl Daemon {
         let started = Instant::now();
         tracing::info!("starting etcd server");
         report::addresses(&self.shared, &self.process.config);
+        // A wait of the start has ended.
+        systemd::show_status(if self.process.standby.is_some() { NO_QUORUM } else { "" });
         // The peer port opens first, because publishing needs a leader, and an election needs peer
         // connections.
         self.accept(|port| port == Port::Peer);
@@ -134,7 +140,7 @@ impl Daemon {
         }
         self.process.restart.member_is_ready();
         tracing::info!(took = ?started.elapsed(), "ready to serve client requests");
-        notify_ready();
+        systemd::notify_ready();
         report::client_traffic(&self.process.config);
         // The checks get their own thread, because they call the engine and the main thread must
         // survive an engine crash.
@@ -189,17 +195,22 @@ impl Daemon {
                     A left-over --force-new-cluster is ignored: see the warning at the start",
             "waiting for a quorum; this member tells only its status and health"
         );
+        systemd::show_status(NO_QUORUM);
         let workers = self.client_ports.workers.clone();
         self.client_ports.workers = workers.during_quorum_wait(self.member.clone());
         self.accept(|_| true);
     }
 
-    /// Publishes this member's attributes to the cluster. Fails with the exit reason if the member
-    /// stops first.
+    /// Publishes this member's attributes to the cluster, and records the founding. Fails with the
+    /// exit reason if the member stops first.
     async fn publish(&mut self) -> Result<(), ExitReason> {
         let (member, peers) = (self.member.clone(), self.peers.clone());
         let config = self.process.config.clone();
-        let mut publishing = pin!(assembly::publish(&member, &*peers, &config));
+        let shared = self.shared.clone();
+        let mut publishing = pin!(async {
+            assembly::publish(&member, &*peers, &config).await
+                && record_founding(&config, &shared).await
+        });
         let published = loop {
             // After a repair, the standby has the client ports.
             let is_silent = self.process.standby.is_none() && !member.awaits_quorum();
@@ -340,6 +351,18 @@ impl Daemon {
             "closed etcd server"
         );
     }
+}
+
+/// Writes the founding record, if there is one. Returns false after it has failed the member.
+async fn record_founding(config: &Config, shared: &Shared) -> bool {
+    let Some(record) = FoundingRecord::of(config) else { return true };
+    if shared.published.load().has_client_data() {
+        task(record.renew(shared.cluster_id));
+    } else if let Err(error) = record.claim(shared.cluster_id).await {
+        shared.exit.fail("bootstrap", &std::io::Error::other(error));
+        return false;
+    }
+    true
 }
 
 /// Fails the member, which must not appear to be serving after it has lost a listener.

@@ -104,6 +104,7 @@ pub(super) async fn wait_for_room(
         advice = "remove other files from the disk, or enlarge it: see docs/operations/space.md",
         "the disk is full, and this member waits for space"
     );
+    quorate_telemetry::systemd::show_status("waiting for space: the disk is full");
     let volumes = volumes(config, disk.clone());
     let free = || {
         let spaces = volumes.distinct().filter_map(|volume| volumes.space(volume));

@@ -7,12 +7,12 @@ use actix::Arbiter;
 use quorate_config::Config;
 use quorate_server::api::listener::{ListenerServices, Workers};
 use quorate_server::api::standby;
+use quorate_telemetry::systemd;
 use tokio::sync::watch;
 
 use super::error::StartError;
 use super::listeners::{Failures, Listeners};
 use super::ports::{self, Port, Socket};
-use super::systemd;
 
 pub(super) struct Standby {
     /// A dedicated thread, because startup blocks the main thread while it installs the peer's

@@ -33,6 +33,7 @@ use quorate_telemetry::spans::Tracer;
 use tokio::sync::mpsc;
 
 use super::error::StartError;
+use super::founding_record::FoundingRecord;
 use super::listeners::{Failures, Listeners};
 use super::ports::{self, Port, Socket};
 use super::restart::Restart;
@@ -154,6 +155,11 @@ impl Process {
         // Talos takes a directory with any file for that of a member that has joined.
         let (sockets, dialer, audit) =
             acquire().inspect_err(|_| directory::give_back(&data_dir))?;
+        if let Some(record) = FoundingRecord::of(&config) {
+            // A member that has a WAL must not found a cluster either, should it lose the WAL now.
+            config.extra_mut().allow_new_cluster =
+                plan == Plan::NewCluster && record.allows_founding(&config, &dialer).await;
+        }
         let restart =
             Restart::new(disk.clone(), marks, config.storage.engine, &sockets, inherited.execs);
         if let Some(home) = config.storage.engine.home(&data_dir)

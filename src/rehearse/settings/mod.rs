@@ -98,6 +98,13 @@ impl Settings {
         let Asked::Serve(config) = asked.map_err(|error| refused(error.into()))? else {
             return Err(failed("these flags ask for the help or the version, and start no member"));
         };
+        // A unit may set these two itself, as Debian's does. The rehearsal finds the member by its
+        // directory.
+        notices.retain(|notice| match notice {
+            Notice::DefaultDataDir { .. } => cli.data_dir.is_none(),
+            Notice::DefaultName { .. } => cli.env_file.is_none(),
+            _ => true,
+        });
         let warnings = notices.iter().filter(|notice| notice.is_warning()).map(describe);
         let warnings = invocation.warnings.iter().cloned().chain(warnings);
         let warnings = warnings.chain(config.extra().warnings.iter().cloned()).collect();

@@ -111,6 +111,11 @@ impl Monitor {
         self.metrics.show_space(self.quota, sizes, &*now.engine);
         let learner = now.members.is_learner();
         self.metrics.is_learner.set(f64::from(u8::from(learner)));
+        let voters = now.members.voters();
+        let is_reachable =
+            |id: &&_| **id == self.shared.member_id || self.shared.reachable.since(**id).is_some();
+        self.metrics.voters.set(voters.len() as f64);
+        self.metrics.voters_reachable.set(voters.iter().filter(is_reachable).count() as f64);
         self.metrics.v2_used.set(f64::from(u8::from(now.v2.is_used())));
         let changed = self.look_at_downgrade(now.members.downgrade);
         // A new leader checks the versions as soon as it has applied an entry of its term.

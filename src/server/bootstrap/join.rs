@@ -7,7 +7,7 @@ use std::net::IpAddr;
 use std::time::{Duration, Instant};
 
 use quorate_config::duration::GoDuration;
-use quorate_config::{Config, Url};
+use quorate_config::{Config, Url, url};
 use quorate_core::cluster::membership::Version;
 use quorate_core::repair::lineage::Lineage;
 use quorate_core::types::MemberId;
@@ -96,12 +96,15 @@ impl RetryingResolver<'_> {
 
 /// Matches our `initial` members to the members of `existing` by peer URLs, and returns the ID for
 /// each name. URLs are compared as strings first, to avoid needless DNS lookups.
+///
+/// Unlike etcd, `initial` may also list members that are not added yet, if it spells the URLs of
+/// the others as the cluster does. So all pods of a StatefulSet can have one list, and join in turn.
 pub fn adopt<'a>(
     initial: &'a BTreeMap<String, Vec<Url>>,
     existing: &RemoteCluster,
     names: &RetryingResolver<'_>,
 ) -> Result<BTreeMap<&'a str, MemberId>, MatchError> {
-    if existing.members.len() != initial.len() {
+    if existing.members.len() > initial.len() {
         return Err(MatchError::Count);
     }
     let mut left: BTreeMap<&str, &[Url]> =
@@ -122,6 +125,9 @@ pub fn adopt<'a>(
             }
             None => unlike.push((id, member, urls)),
         }
+    }
+    if existing.members.len() < initial.len() && (adopted.is_empty() || !unlike.is_empty()) {
+        return Err(MatchError::Count);
     }
     for (id, member, urls) in unlike {
         let mut last = "every member of the initial cluster is another one".to_owned();
@@ -216,7 +222,18 @@ pub async fn join(
         deadline: Instant::now() + super::RESOLVE_TIMEOUT,
         pause: super::RESOLVE_PAUSE,
     };
-    let adopted = adopt(initial, &existing, &names).map_err(|error| {
+    let own = adopt(initial, &existing, &names).and_then(|adopted| {
+        adopted.get(own_name).copied().ok_or_else(|| {
+            let urls = url::join(&config.cluster.advertise_peer_urls);
+            tracing::warn!(
+                "cluster-id" = %existing.id,
+                hint = format!("run `etcdctl member add {own_name} --learner --peer-urls={urls}`"),
+                "this member has not been added to the cluster"
+            );
+            MatchError::Count
+        })
+    });
+    let own = own.map_err(|error| {
         // For a wiped member, the mismatch may only mean that the cluster has changed since its
         // flags were written.
         match prior_run::has_run_at(&existing, &config.cluster.advertise_peer_urls) {
@@ -224,7 +241,6 @@ pub async fn join(
             None => BootstrapError::Mismatch { existing: existing.to_string(), error },
         }
     })?;
-    let own = adopted[own_name];
     if prior_run::has_run(&existing, own) {
         return Err(BootstrapError::AlreadyBootstrapped(own));
     }
@@ -370,6 +386,16 @@ mod tests {
         // IPv6 addresses have several spellings.
         let (ids, _) = adopted(&[("a", &["http://[0:0::1]:1"])], &[(7, &["http://[::1]:1"])]);
         assert_eq!(ids.unwrap(), [("a".to_owned(), 7)]);
+    }
+
+    #[test]
+    fn the_list_may_have_members_that_are_not_added_yet() {
+        let ours: &[(&str, &[&str])] =
+            &[("a", &["http://a:1"]), ("b", &["http://b:1"]), ("c", &["http://c:1"])];
+        let (ids, asked) = adopted(ours, &[(7, &["http://c:1"]), (8, &["http://a:1"])]);
+        assert_eq!((ids.unwrap(), asked), (vec![("a".to_owned(), 8), ("c".to_owned(), 7)], vec![]));
+        let (ids, _) = adopted(ours, &[(7, &["http://d:1"]), (8, &["http://a:1"])]);
+        assert_eq!(ids.unwrap_err(), "member count is unequal");
     }
 
     #[test]

@@ -154,10 +154,6 @@ impl LoneFounder {
         if timeout(LAST_ENTRIES, is_settled).await != Ok(Some(())) {
             return true;
         }
-        let now = self.shared.published.load();
-        now.store.revision() > 1
-            || !now.leases.is_empty()
-            || now.auth.revision() > 1
-            || now.v2.is_used()
+        self.shared.published.load().has_client_data()
     }
 }

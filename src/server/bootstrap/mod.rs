@@ -5,8 +5,6 @@
 //! [`InitialLog`]: the IDs and the first entries of the raft log. A function here contacts other
 //! members or writes files only if its name says so. The remaining functions depend only on their
 //! arguments.
-//! [`InitialLog`]: the IDs and the first entries of the raft log. Only functions whose names
-//! indicate it contact other members or write files. All others decide from their arguments alone.
 
 pub mod discover;
 pub mod force_new_cluster;
@@ -138,6 +136,9 @@ impl BootstrapError {
             return self;
         }
         let forbidden = match config.cluster.state {
+            ClusterState::New if !config.extra().founding_record.is_empty() => {
+                ", the cluster has been founded before"
+            }
             ClusterState::New => ", --allow-new-cluster is false (a new cluster needs true once)",
             ClusterState::Existing => "",
         };

@@ -9,6 +9,9 @@
 //! also compare their revisions and restore IDs. Only a peer from the same restore can stop a
 //! restored member. Any other peer that disagrees is merely not counted towards the quorum.
 //!
+//! A founder also waits while a listed peer answers for another cluster. Otherwise the new members
+//! of a list that has grown would found a second cluster beside the old ones.
+//!
 //! A cluster may have grown from a single founder, as with kubeadm. That founder knows no peers to
 //! query, but its peers dial it.
 //!
@@ -18,6 +21,7 @@
 //! dial from a member that it has forgotten. `lone_founder.rs` handles later dials, and dials with
 //! different IDs.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -32,6 +36,7 @@ use quorate_proto::raftpb;
 use quorate_storage::initial_log::{FOUNDING_TERM, is_of_restore};
 use quorate_storage::wal::RecoveredWal;
 use quorate_telemetry::logging::rate_limit::Seldom;
+use quorate_telemetry::systemd;
 
 use super::BootstrapError;
 use crate::peer::client::Dialer;
@@ -89,7 +94,7 @@ pub struct InitialMember {
     newcomer: Newcomer,
     dials: FounderDials,
     /// Why a peer was not counted towards the quorum in the last round.
-    obstacle: Option<String>,
+    obstacle: Option<Ignored>,
 }
 
 impl InitialMember {
@@ -110,6 +115,7 @@ impl InitialMember {
             is_restored: is_of_restore(&log.hard_state),
             restore: None,
             revision: None,
+            foreign: BTreeMap::new(),
         };
         Some(InitialMember { newcomer, obstacle: None, dials: FounderDials::default() })
     }
@@ -148,12 +154,7 @@ impl InitialMember {
     pub async fn wait_for_quorum(mut self, dialer: &Dialer) -> Result<(), BootstrapError> {
         let (log, warning) = (Seldom::every(LOG_EVERY), Seldom::every(LOG_EVERY));
         while !self.ask(dialer).await? {
-            if let Some(reason) = self.obstacle.take().filter(|_| warning.is_due()) {
-                tracing::warn!(
-                    reason,
-                    "a peer does not count for the quorum of this restored member"
-                );
-            }
+            self.report_obstacle(&warning);
             if log.is_due() {
                 let urls: Vec<Url> = self.peers().flat_map(cluster_info::peer_urls).collect();
                 tracing::info!(
@@ -164,6 +165,44 @@ impl InitialMember {
             tokio::time::sleep(RETRY).await;
         }
         Ok(())
+    }
+
+    fn report_obstacle(&self, warning: &Seldom) {
+        let reason = match self.obstacle {
+            Some(Ignored::OtherCluster(peer, cluster)) => {
+                return self.report_other_cluster(peer, cluster, warning);
+            }
+            Some(Ignored::Objection(objection)) => Some(self.error(objection).to_string()),
+            Some(Ignored::OtherRestore(peer)) => {
+                Some(format!("member {peer}: {}", Distrust::OtherRestore))
+            }
+            None => None,
+        };
+        systemd::show_status(
+            "waiting for a quorum of the initial cluster: start the other members",
+        );
+        if let Some(reason) = reason.filter(|_| warning.is_due()) {
+            tracing::warn!(reason, "a peer does not count for the quorum of this restored member");
+        }
+    }
+
+    fn report_other_cluster(&self, peer: MemberId, cluster: ClusterId, warning: &Seldom) {
+        let listed = self.peers().filter(|member| member.id == peer.0);
+        let urls = url::join(&listed.flat_map(cluster_info::peer_urls).collect::<Vec<_>>());
+        systemd::show_status(&format!("waiting, because {urls} answers for another cluster"));
+        if warning.is_due() {
+            tracing::warn!(
+                "remote-peer-urls" = urls,
+                "remote-peer-cluster-id" = %cluster,
+                "local-member-cluster-id" = %self.newcomer.cluster_id,
+                hint = "to join that cluster, run `etcdctl member add` there, empty this member's \
+                        data directory, and start it with --initial-cluster-state=existing. To \
+                        found a new one, give all members the same --initial-cluster and token, \
+                        and empty the directory of that peer. If that peer is gone, restart this \
+                        member",
+                "waiting to found a cluster, because a listed peer answers for another one"
+            );
+        }
     }
 
     /// Whether the raft log names no other member.
@@ -226,10 +265,7 @@ impl InitialMember {
         let answers = answers.into_iter().map(describe);
         let tally = self.newcomer.judge(answers, &self.dials.lock(), share_url);
         let tally = tally.map_err(|objection| self.error(objection))?;
-        self.obstacle = tally.ignored.map(|ignored| match ignored {
-            Ignored::Objection(objection) => self.error(objection).to_string(),
-            Ignored::OtherRestore(peer) => format!("member {peer}: {}", Distrust::OtherRestore),
-        });
+        self.obstacle = tally.ignored;
         Ok(tally.is_quorum)
     }
 
@@ -279,6 +315,7 @@ mod tests {
             is_restored: false,
             revision: Some(50),
             restore: None,
+            foreign: BTreeMap::new(),
         };
         InitialMember { newcomer, obstacle: None, dials: FounderDials::default() }
     }
@@ -299,6 +336,23 @@ mod tests {
         assert!(!initial_member().judge([]).unwrap());
         assert!(!initial_member().judge([(2, new()), (3, foreign)]).unwrap());
         assert!(initial_member().judge([(2, new()), (3, new())]).unwrap());
+    }
+
+    #[test]
+    fn a_peer_of_another_cluster_holds_the_founders_back_until_it_answers_for_theirs() {
+        let new = |peer| (peer, cluster(FIVE, &[]));
+        let foreign = || (4, RemoteCluster { id: ClusterId(8), ..cluster(&[4], &[4]) });
+        let mut founder = initial_member();
+        assert!(!founder.judge([new(2), new(3), foreign()]).unwrap());
+        assert_eq!(founder.obstacle, Some(Ignored::OtherCluster(MemberId(4), ClusterId(8))));
+        assert!(!founder.judge([new(2), new(3)]).unwrap());
+        assert!(founder.judge([new(2), new(4)]).unwrap());
+
+        let has_served = (2, cluster(FIVE, &[2, 3]));
+        assert!(initial_member().judge([has_served, new(3), foreign()]).unwrap());
+        let mut restored = initial_member();
+        restored.newcomer.is_restored = true;
+        assert!(restored.judge([new(2), new(3), foreign()]).unwrap());
     }
 
     #[test]

@@ -92,6 +92,10 @@ impl Repair {
         // This member's files may be intact, so other damaged members must not count it as damaged
         // and give up.
         self.port.lock().health = Health::Unknown;
+        quorate_telemetry::systemd::show_status(&format!(
+            "waiting for a volume at {}",
+            dir.display()
+        ));
         loop {
             tracing::warn!(
                 dir = %dir.display(),

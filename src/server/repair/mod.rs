@@ -106,6 +106,7 @@ use quorate_storage::wal::{WalError, WalOptions};
 use quorate_telemetry::logging::rate_limit::Seldom;
 use quorate_telemetry::logging::with_causes;
 use quorate_telemetry::metrics::Metrics;
+use quorate_telemetry::systemd;
 
 use self::wire::CopyRequest;
 use crate::assembly::check_ledger;
@@ -371,7 +372,10 @@ impl Repair {
                 self.save_reached(cluster.reached(), &write_errors).await;
             }
             match cluster.donors(finding, need) {
-                Ok((wanted, donors)) => return Ok(Next::Fetch(wanted, donors)),
+                Ok((wanted, donors)) => {
+                    systemd::show_status("fetching a copy from a peer, to repair this member");
+                    return Ok(Next::Fetch(wanted, donors));
+                }
                 Err(obstacle) if obstacle.is_final() => {
                     if final_since.get_or_insert_with(Instant::now).elapsed() >= GRACE {
                         return Err(obstacle.into());
@@ -379,6 +383,7 @@ impl Repair {
                 }
                 Err(obstacle) => {
                     final_since = None;
+                    systemd::show_status(&format!("waiting to repair this member: {obstacle}"));
                     if log.is_due() {
                         let remedy = self.remedy(finding, &obstacle.into(), cluster);
                         let peers: Vec<&str> = cluster.states.keys().map(Url::as_str).collect();

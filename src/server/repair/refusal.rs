@@ -56,6 +56,18 @@ pub(super) struct Remedies<'a> {
 
 impl Remedies<'_> {
     pub(super) fn of(&self, finding: &Finding, refusal: &Refusal) -> String {
+        let commands = self.commands(finding, refusal);
+        if self.config.extra().founding_record.is_empty() {
+            return commands;
+        }
+        // A pod has no shell, and all pods have the same flags.
+        format!(
+            "Under the Helm chart, follow {} in deploy/README.md. Otherwise: {commands}",
+            recipe(refusal)
+        )
+    }
+
+    fn commands(&self, finding: &Finding, refusal: &Refusal) -> String {
         let (replace, restore) = (self.replace(), self.restore());
         let forced =
             format!("--force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}");
@@ -223,6 +235,19 @@ impl Remedies<'_> {
 
     fn own_wal_dir(&self) -> Option<&Path> {
         Some(&*self.dir.wal_dir).filter(|dir| *dir != self.dir.data_dir.join("member").join("wal"))
+    }
+}
+
+/// The headings of the chart's recipes that help after `refusal`.
+fn recipe(refusal: &Refusal) -> &'static str {
+    match refusal {
+        Refusal::Removed => "\"Changing the members\"",
+        Refusal::Peers(Obstacle::Alone | Obstacle::AllDamaged) => "\"All volumes lost\"",
+        Refusal::Peers(Obstacle::NoMajority) => "\"A lost majority\"",
+        Refusal::Peers(Obstacle::Unreachable | Obstacle::NoLeader | Obstacle::Behind) => {
+            "\"A lost majority\", if the other pods do not come back with their volumes,"
+        }
+        _ => "\"Replacing a member\"",
     }
 }
 

@@ -1,7 +1,8 @@
-//! Writes log lines to the systemd journal in its native protocol: one datagram of named fields per
-//! entry.
+//! Writes log lines to the systemd journal with their priorities: in its native protocol, which has
+//! one datagram of named fields per entry, or through a standard stream that leads there.
 
 use std::io;
+use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
@@ -31,18 +32,11 @@ impl Journal {
     }
 
     fn entry(&self, line: &Line<'_>, text: &str) -> Vec<u8> {
-        let priority = match line.level {
-            LogLevel::Debug => "7",
-            LogLevel::Info => "6",
-            LogLevel::Warn => "4",
-            LogLevel::Error => "3",
-            LogLevel::Dpanic | LogLevel::Panic | LogLevel::Fatal => "2",
-        };
         let package = line.file.rsplit_once('/').map_or("", |(directory, _)| directory);
         let mut entry = Vec::with_capacity(text.len() + 96);
         for (name, value) in [
             ("MESSAGE", text.trim_end_matches('\n')),
-            ("PRIORITY", priority),
+            ("PRIORITY", priority(line.level)),
             ("PACKAGE", package),
             ("SYSLOG_IDENTIFIER", &self.identifier),
         ] {
@@ -73,6 +67,34 @@ impl Sink for Journal {
             }
         }
         Ok(())
+    }
+}
+
+/// A standard stream that systemd has connected to the journal, which takes the priority of a line
+/// from its prefix.
+pub(super) struct Stream<S>(pub(super) S);
+
+/// Whether `stream` leads to the journal. The variable alone may be inherited from a service.
+pub(super) fn is_behind(stream: &impl AsFd) -> bool {
+    let Ok(journal) = std::env::var("JOURNAL_STREAM") else { return false };
+    nix::sys::stat::fstat(stream).is_ok_and(|it| journal == format!("{}:{}", it.st_dev, it.st_ino))
+}
+
+impl<S: Sink> Sink for Stream<S> {
+    fn write(&self, line: &Line<'_>) -> io::Result<()> {
+        let prefixed = |text| format!("<{}>{text}", priority(line.level));
+        let text: String = line.text.split_inclusive('\n').map(prefixed).collect();
+        self.0.write(&Line { text: &text, ..*line })
+    }
+}
+
+fn priority(level: LogLevel) -> &'static str {
+    match level {
+        LogLevel::Debug => "7",
+        LogLevel::Info => "6",
+        LogLevel::Warn => "4",
+        LogLevel::Error => "3",
+        LogLevel::Dpanic | LogLevel::Panic | LogLevel::Fatal => "2",
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write as _};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use super::LogError;
@@ -39,11 +40,12 @@ pub(super) enum Terminals<'a> {
 
 impl Terminals<'_> {
     /// The sink for a standard stream.
-    fn sink(self, stream: impl Sink + 'static, end: &impl IsTerminal) -> Box<dyn Sink> {
+    fn sink(self, stream: impl Sink + 'static, end: &(impl IsTerminal + AsFd)) -> Box<dyn Sink> {
         match self {
             Terminals::ForPeople { greeting } if end.is_terminal() => {
                 Box::new(Terminal::greeting(stream, greeting))
             }
+            _ if journal::is_behind(end) => Box::new(journal::Stream(stream)),
             _ => Box::new(stream),
         }
     }

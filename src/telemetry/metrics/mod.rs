@@ -467,6 +467,10 @@ catalogue! {
         "1 while a write of the WAL or the engine waits for space on a full disk, else 0.";
     isolated: Gauge = "quorate_isolated", [], NONE,
         "1 while this member cannot serve, because it reaches neither a leader nor a quorum, else 0.";
+    voters: Gauge = "quorate_voters", [], NONE,
+        "The voters of the cluster, as this member knows them.";
+    voters_reachable: Gauge = "quorate_voters_reachable", [], NONE,
+        "The voters to which this member is connected, with itself if it is one.";
     leader_moves: CounterVec = "quorate_leader_moves_total", ["cause"], NONE,
         "Fast elections that this member won (link_down), and transfers that it began (stalled_disk, stalled_apply, full_disk, slow_disk, priority).";
     proposals_retried: Counter = "quorate_proposals_retried_total", [], NONE,

@@ -66,6 +66,8 @@ fn it_tells_its_status_and_serves_nothing_else_until_it_has_a_quorum() {
         assert!(stays_pending(&mut page).await);
         let mut text = [0; 64];
         systemd.set_nonblocking(true).unwrap();
+        let length = systemd.recv(&mut text).unwrap();
+        assert_eq!(&text[..length], b"STATUS=waiting for a quorum: start the other members");
         systemd.recv(&mut text).expect_err("it is not ready");
 
         cluster.heal();
@@ -74,8 +76,10 @@ fn it_tells_its_status_and_serves_nothing_else_until_it_has_a_quorum() {
         library.read_u8().await.unwrap();
         systemd.set_nonblocking(false).unwrap();
         systemd.set_read_timeout(Some(TIMEOUT)).unwrap();
-        let length = systemd.recv(&mut text).unwrap();
-        assert_eq!(&text[..length], b"READY=1");
+        for message in ["STATUS=", "READY=1"] {
+            let length = systemd.recv(&mut text).unwrap();
+            assert_eq!(&text[..length], message.as_bytes());
+        }
         assert_eq!(cluster.client(0).status().await.unwrap().errors, [""; 0]);
     });
 }

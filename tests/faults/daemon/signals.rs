@@ -1,4 +1,4 @@
-//! Tests shutdown by signals, and the readiness notification.
+//! Tests shutdown by signals, and what systemd is told.
 
 use std::io::{Read, Write};
 use std::os::linux::net::SocketAddrExt;
@@ -226,6 +226,26 @@ fn is_notified(name: &str, socket: &UnixDatagram) {
     daemon.stop();
     socket.set_nonblocking(true).unwrap();
     assert!(socket.recv(&mut text).is_err(), "it is told once");
+}
+
+#[test]
+fn lines_have_priorities_only_on_the_stream_of_the_journal() {
+    for is_journal in [true, false] {
+        let (mut ours, theirs) = UnixStream::pair().unwrap();
+        let named = nix::sys::stat::fstat(if is_journal { &theirs } else { &ours }).unwrap();
+        let setup = Setup::new(&["--name=other"]);
+        let mut command = setup.command();
+        command.env("JOURNAL_STREAM", format!("{}:{}", named.st_dev, named.st_ino));
+        command.stderr(std::os::fd::OwnedFd::from(theirs)).status().unwrap();
+        drop(command);
+        let mut log = String::new();
+        ours.read_to_string(&mut log).unwrap();
+        for (priority, level) in [("<6>", "info"), ("<2>", "fatal")] {
+            let start =
+                format!("{}{{\"level\":\"{level}\"", if is_journal { priority } else { "" });
+            assert!(log.lines().any(|line| line.starts_with(&start)), "{log}");
+        }
+    }
 }
 
 #[test]

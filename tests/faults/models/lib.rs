@@ -6,6 +6,7 @@
 //! The ignored tests have the large bounds, and `scripts/check-models` runs them.
 
 pub mod check;
+pub mod founding;
 pub mod lease;
 pub mod log;
 pub mod rollback;

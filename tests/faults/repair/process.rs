@@ -165,9 +165,13 @@ fn a_member_that_waits_for_help_answers_its_ports_and_systemd() {
         let address = address(member);
         cluster.run_until(B, WAITING).await;
 
-        let mut message = [0; 64];
-        systemd.recv(&mut message).unwrap();
-        assert!(message.starts_with(b"EXTEND_TIMEOUT_USEC="));
+        let mut messages = [[0; 64]; 2];
+        for message in &mut messages {
+            systemd.recv(message).unwrap();
+        }
+        messages.sort_unstable();
+        assert!(messages[0].starts_with(b"EXTEND_TIMEOUT_USEC="));
+        assert!(messages[1].starts_with(b"STATUS=waiting to repair this member: "));
         for path in ["/livez", "/health?serializable=true", "/version", "/metrics"] {
             fetch(address, path).expect(path);
         }

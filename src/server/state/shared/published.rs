@@ -36,6 +36,16 @@ pub struct PublishedState {
     pub local: Arc<LocalState>,
 }
 
+impl PublishedState {
+    /// Whether a client has left anything in the store: a revision, a lease, a user or a role.
+    pub fn has_client_data(&self) -> bool {
+        self.store.revision() > 1
+            || !self.leases.is_empty()
+            || self.auth.revision() > 1
+            || self.v2.is_used()
+    }
+}
+
 /// What is known about this member's copy of the state. It is not replicated.
 #[derive(Clone, Default)]
 pub struct LocalState {

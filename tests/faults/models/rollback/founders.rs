@@ -45,6 +45,7 @@ fn newcomer(founder: Name) -> Newcomer {
         is_restored: false,
         revision: Some(1),
         restore: None,
+        foreign: BTreeMap::new(),
     }
 }
 
