@@ -69,6 +69,7 @@ mod internals {
 
 mod project {
     pub mod chart;
+    pub mod founding_record;
     pub mod packages;
     pub mod reference;
     pub mod tutorial;

@@ -23,6 +23,7 @@ import (
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
+	rbacv1 "k8s.io/api/rbac/v1"
 	"sigs.k8s.io/yaml"
 )
 
@@ -199,6 +200,9 @@ func object(text string) error {
 		"DaemonSet":           &appsv1.DaemonSet{},
 		"Pod":                 &corev1.Pod{},
 		"PodDisruptionBudget": &policyv1.PodDisruptionBudget{},
+		"Role":                &rbacv1.Role{},
+		"RoleBinding":         &rbacv1.RoleBinding{},
+		"Secret":              &corev1.Secret{},
 		"Service":             &corev1.Service{},
 		"ServiceAccount":      &corev1.ServiceAccount{},
 		"StatefulSet":         &appsv1.StatefulSet{},

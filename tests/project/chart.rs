@@ -127,7 +127,7 @@ async fn an_upgrade_keeps_the_selector_and_the_size_of_the_volumes() {
         let resources: Vec<Value> = kinds.iter().map(resource).collect();
         json!({"kind": "APIResourceList", "groupVersion": version, "resources": resources})
     };
-    let groups = ["apps", "policy"].map(|name| {
+    let groups = ["apps", "policy", "rbac.authorization.k8s.io"].map(|name| {
 json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "version": "v1"}]})
 });
     let claim = json!({"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": "8Gi"}}}});
@@ -141,7 +141,14 @@ json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "versio
     let api = axum::Router::new()
         .route("/version", page(json!({"gitVersion": "v1.33.0"})))
         .route("/api", page(json!({"versions": ["v1"]})))
-        .route("/api/v1", page(resources("v1", &["Service", "ConfigMap"])))
+        .route(
+            "/api/v1",
+            page(resources("v1", &["Service", "ConfigMap", "ServiceAccount", "Secret"])),
+        )
+        .route(
+            "/apis/rbac.authorization.k8s.io/v1",
+            page(resources("rbac.authorization.k8s.io/v1", &["Role", "RoleBinding"])),
+        )
         .route("/apis", page(json!({"groups": groups})))
         .route("/apis/policy/v1", page(resources("policy/v1", &["PodDisruptionBudget"])))
         .route("/apis/apps/v1", page(resources("apps/v1", &["StatefulSet"])))
@@ -309,13 +316,14 @@ fn the_backup_reaches_the_members_and_a_restore_goes_before_them() {
     let words: Vec<&str> = words.iter().map(|word| word.as_str().unwrap()).collect();
     quorate_utl::command().try_get_matches_from(&words[1..]).unwrap();
     for (flag, variable) in [
-        ("initial-cluster", "ETCD_INITIAL_CLUSTER"),
         ("initial-advertise-peer-urls", "ETCD_INITIAL_ADVERTISE_PEER_URLS"),
         ("data-dir", "ETCD_DATA_DIR"),
     ] {
         let value = release.variable(variable)["value"].as_str().unwrap();
         assert!(words.contains(&&*format!("--{flag}={value}")), "{flag} in {words:?}");
     }
+    let members = release.object("ConfigMap")["data"]["initial-cluster"].as_str().unwrap();
+    assert!(words.contains(&&*format!("--initial-cluster={members}")), "{words:?}");
     assert_eq!(restore["env"], release.container()["env"]);
     // Only the restore sees the private key.
     assert!(!release.container().to_string().contains("backup-key"));
@@ -360,9 +368,10 @@ fn the_pod_that_verifies_is_not_taken_for_a_member() {
 }
 
 #[test]
-fn the_initial_state_changes_without_a_rolling_update() {
+fn the_initial_state_and_the_members_change_without_a_rolling_update() {
     needs::require!(Program("helm"));
-    let (new, existing) = (Release::of(json!({})), Release::set("initialClusterState=existing"));
+    let (new, existing) =
+        (Release::of(json!({})), Release::set("initialClusterState=existing,replicaCount=5"));
     assert_eq!(new.pod(), existing.pod());
     for (release, state) in [(new, "new"), (existing, "existing")] {
         let from = &release.variable("ETCD_INITIAL_CLUSTER_STATE")["valueFrom"]["configMapKeyRef"];
@@ -370,6 +379,51 @@ fn the_initial_state_changes_without_a_rolling_update() {
         assert_eq!(map["metadata"]["name"], from["name"]);
         assert_eq!(map["data"][from["key"].as_str().unwrap()], state);
     }
+}
+
+#[test]
+fn no_manifest_has_the_founding_record_unless_there_are_no_volumes() {
+    needs::require!(Program("helm"));
+    const NAME: &str = "prod-quorate-founding";
+    let record = |release: &Release| {
+        let mut objects = release.0.iter();
+        objects.find(|it| it["kind"] == "ConfigMap" && it["metadata"]["name"] == NAME).cloned()
+    };
+    // A release from before the record has no such value.
+    for release in [Release::of(json!({})), Release::set("foundingRecord=null")] {
+        assert_eq!(release.variable("QUORATE_FOUNDING_RECORD")["value"], NAME);
+        assert_eq!(release.object("Role")["rules"][0]["resourceNames"], json!([NAME]));
+        assert_eq!(release.pod()["spec"]["serviceAccountName"], "default");
+        assert_eq!(record(&release), None);
+    }
+    assert!(record(&Release::set("persistence.enabled=false")).unwrap()["data"].is_null());
+    let off = Release::set("foundingRecord=false");
+    assert!(!json!(off.0).to_string().contains(NAME));
+}
+
+#[test]
+fn only_the_named_pod_is_forced() {
+    needs::require!(Program("helm"));
+    let release = Release::set("recoverFrom=prod-quorate-2");
+    let spec = &release.object("StatefulSet")["spec"];
+    assert_eq!((&spec["replicas"], &spec["ordinals"]["start"]), (&json!(1), &json!(2)));
+    assert_eq!(release.variable("ETCD_FORCE_NEW_CLUSTER")["value"], "true");
+    assert!(Release::set("recoverFrom=").variable("ETCD_FORCE_NEW_CLUSTER").is_null());
+    for wrong in ["recoverFrom=0", "recoverFrom=2", "recoverFrom=other-2"] {
+        let error = Release::render(&json!({}), &["--set", wrong]).err().expect(wrong);
+        assert!(error.contains("recoverFrom: it is the name of a pod"), "{error}");
+    }
+}
+
+#[test]
+fn an_extra_variable_replaces_that_of_the_chart() {
+    needs::require!(Program("helm"));
+    let own = Release::of(json!({})).container()["env"].as_array().unwrap().clone();
+    let extra =
+        ["ETCD_INITIAL_CLUSTER", "ETCD_LOG_LEVEL"].map(|it| json!({"name": it, "value": "a"}));
+    let release = Release::of(json!({"extraEnvVars": extra}));
+    let variables = release.container()["env"].as_array().unwrap();
+    assert!(variables.len() == own.len() && variables.ends_with(&extra), "{variables:?}");
 }
 
 #[test]

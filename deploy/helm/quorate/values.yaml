@@ -41,14 +41,20 @@ selectorLabels: {}
 # OrderedReady is only for taking over a release that has it: members that all start at once need Parallel.
 podManagementPolicy: Parallel
 
-# Members: 1, 3 or 5. To change the number, see deploy/README.md, "Helm".
+# Members: 1, 3 or 5. To change the number, see deploy/README.md, "Changing the members".
 replicaCount: 3
 
-# `existing` for members that join a running cluster. Only a member with an empty volume reads it, and a change restarts
-# no pod. Empty: `new` in an installation, `existing` in an upgrade.
-# With either state, a member that has lost its data copies it from a peer.
+# The members record in the ConfigMap RELEASE-quorate-founding that their cluster is founded, and then found no other.
+# false: the chart makes no Role and no token, and you have to set initialClusterState=existing after the installation.
+foundingRecord: true
+
+# `new` lets members with empty volumes found the cluster, unless it has the record. A change restarts no pod.
+# Empty: `new` in an installation, `existing` in an upgrade.
 initialClusterState: new
 initialClusterToken: etcd-cluster-k8s
+
+# The name of a pod. It runs alone, and removes all other members: see deploy/README.md, "A lost majority".
+recoverFrom: ""
 
 # Kubernetes' API server compacts its own history. For other clients: periodic and "8h", or revision and "10000".
 autoCompactionMode: ""
@@ -61,7 +67,7 @@ limits: []
 #  - {name: teams, prefix: /config/, each: directory, max-bytes: 64Mi}
 
 # Further settings, as variables: each flag --a-b is ETCD_A_B, and Quorate's own flags are QUORATE_A_B.
-# Values may use $(MY_POD_NAME), $(MY_POD_IP) and $(MY_STS_NAME).
+# Values may use $(MY_POD_NAME), $(MY_POD_IP) and $(MY_STS_NAME). A variable of the chart with the same name is dropped.
 extraEnvVars: []
 #  - name: ETCD_QUOTA_BACKEND_BYTES
 #    value: "8589934592"

@@ -17,6 +17,11 @@
 {{- printf "%s-headless" (include "quorate.fullname" .) | trunc 63 | trimSuffix "-" -}}
 {{- end -}}
 
+{{/* The name of the founding record, or nothing. An upgrade with --reuse-values may lack the value. */}}
+{{- define "quorate.foundingRecord" -}}
+{{- if ne (toString .Values.foundingRecord) "false" }}{{ include "quorate.fullname" . }}-founding{{ end -}}
+{{- end -}}
+
 {{/* The domain in which each pod has a name. */}}
 {{- define "quorate.domain" -}}
 {{- printf "%s.%s.svc.%s" (include "quorate.headless" .) .Release.Namespace .Values.clusterDomain -}}

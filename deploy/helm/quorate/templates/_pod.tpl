@@ -37,14 +37,14 @@ securityContext: {{- . | nindent 2 }}
 {{- end -}}
 
 {{- define "quorate.peerUrl" -}}
-{{- printf "%s://$(ETCD_NAME).%s:%d" (ternary "https" "http" .Values.auth.peer.secureTransport) (include "quorate.domain" .) (int .Values.containerPorts.peer) -}}
+{{- printf "%s://$(MY_POD_NAME).%s:%d" (ternary "https" "http" .Values.auth.peer.secureTransport) (include "quorate.domain" .) (int .Values.containerPorts.peer) -}}
 {{- end -}}
 
 {{- define "quorate.members" -}}
 {{- $members := list -}}
 {{- range until (int .Values.replicaCount) -}}
 {{- $name := printf "%s-%d" (include "quorate.fullname" $) . -}}
-{{- $members = append $members (printf "%s=%s" $name (include "quorate.peerUrl" $ | replace "$(ETCD_NAME)" $name)) -}}
+{{- $members = append $members (printf "%s=%s" $name (include "quorate.peerUrl" $ | replace "$(MY_POD_NAME)" $name)) -}}
 {{- end -}}
 {{- join "," $members -}}
 {{- end -}}
@@ -60,7 +60,27 @@ securityContext: {{- . | nindent 2 }}
 {{- if (.Values.backup).caSecret }}{{ ternary "&" "?" (contains "?" $to) }}ca-file=/etc/quorate/store/ca.crt{{ end -}}
 {{- end -}}
 
+{{/* A variable in extraEnvVars replaces the chart's own: server-side apply refuses a list that has a name twice. */}}
 {{- define "quorate.environment" -}}
+{{- $extra := include "quorate.render" (list . (.Values.extraEnvVars | default list)) | fromYamlArray }}
+{{- $names := list }}
+{{- range $extra }}{{ $names = append $names .name }}{{ end }}
+{{- $own := list }}
+{{- range (include "quorate.ownVariables" . | fromYaml).env }}
+{{- if not (has .name $names) }}{{ $own = append $own . }}{{ end }}
+{{- end -}}
+env:
+  {{- toYaml $own | nindent 2 }}
+  {{- with .Values.extraEnvVars }}
+  {{- include "quorate.render" (list $ .) | nindent 2 }}
+  {{- end }}
+{{- with (.Values.backup).existingSecret }}
+envFrom:
+  - secretRef: {name: {{ tpl . $ }}}
+{{- end }}
+{{- end -}}
+
+{{- define "quorate.ownVariables" -}}
 {{- $fullname := include "quorate.fullname" . }}
 {{- $domain := include "quorate.domain" . }}
 {{- $client := ternary "https" "http" .Values.auth.client.secureTransport }}
@@ -82,7 +102,7 @@ env:
   - name: ETCD_LISTEN_CLIENT_URLS
     value: {{ printf "%s://0.0.0.0:%d" $client (int .Values.containerPorts.client) }}
   - name: ETCD_ADVERTISE_CLIENT_URLS
-    value: {{ printf "%s://$(ETCD_NAME).%s:%d" $client $domain (int .Values.containerPorts.client) }}
+    value: {{ printf "%s://$(MY_POD_NAME).%s:%d" $client $domain (int .Values.containerPorts.client) }}
   - name: ETCD_LISTEN_PEER_URLS
     value: {{ printf "%s://0.0.0.0:%d" $peer (int .Values.containerPorts.peer) }}
   - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
@@ -90,11 +110,24 @@ env:
   - name: ETCD_LISTEN_METRICS_URLS
     value: {{ printf "http://0.0.0.0:%d" (int .Values.containerPorts.metrics) }}
   - name: ETCD_INITIAL_CLUSTER
-    value: {{ include "quorate.members" . }}
+    valueFrom: {configMapKeyRef: {name: {{ $fullname }}-bootstrap, key: initial-cluster}}
   - name: ETCD_INITIAL_CLUSTER_STATE
     valueFrom: {configMapKeyRef: {name: {{ $fullname }}-bootstrap, key: initial-cluster-state}}
   - name: ETCD_INITIAL_CLUSTER_TOKEN
     value: {{ .Values.initialClusterToken | quote }}
+  {{- with include "quorate.foundingRecord" . }}
+  - name: QUORATE_FOUNDING_RECORD
+    value: {{ . }}
+  {{- end }}
+  # A learner is never ready, so it would hold up each rolling update.
+  - name: QUORATE_AUTO_PROMOTE
+    value: "true"
+  {{- if .Values.recoverFrom }}
+  - name: ETCD_FORCE_NEW_CLUSTER
+    value: "true"
+  - name: ETCD_FORCE_NEW_CLUSTER_BUMP_AMOUNT
+    value: "1000000000"
+  {{- end }}
   - name: ETCD_LOG_LEVEL
     value: {{ .Values.logLevel }}
   {{- with include "quorate.memoryBudget" . }}
@@ -133,13 +166,6 @@ env:
     value: {{ toString $value | quote }}
   {{- end }}
   {{- end }}
-  {{- with .Values.extraEnvVars }}
-  {{- include "quorate.render" (list $ .) | nindent 2 }}
-  {{- end }}
-{{- with $backup.existingSecret }}
-envFrom:
-  - secretRef: {name: {{ tpl . $ }}}
-{{- end }}
 {{- end -}}
 
 {{/* Each of them may have the CA of the store. */}}

@@ -1,8 +1,9 @@
-# Not part of the pod template: the state changes while a member is down, when a rolling update would cost the quorum.
+# Not part of the pod template: these change while a member is down, when a rolling update would cost the quorum.
 apiVersion: v1
 kind: ConfigMap
 metadata:
   name: {{ include "quorate.fullname" . }}-bootstrap
   labels: {{- include "quorate.labels" . | nindent 4 }}
 data:
+  initial-cluster: {{ include "quorate.members" . | quote }}
   initial-cluster-state: {{ .Values.initialClusterState | default (ternary "new" "existing" .Release.IsInstall) | quote }}

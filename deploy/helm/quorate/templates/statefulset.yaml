@@ -10,11 +10,18 @@ metadata:
   name: {{ $fullname }}
   labels: {{- include "quorate.labels" . | nindent 4 }}
 spec:
+  {{- with .Values.recoverFrom }}
+  # All pods have the same settings, so the one that is forced runs alone.
+  replicas: 1
+  ordinals: {start: {{ splitList "-" . | last }}}
+  {{- else }}
   replicas: {{ .Values.replicaCount }}
+  {{- end }}
   serviceName: {{ include "quorate.headless" . }}
   # The members of a new cluster wait for each other, so they have to start together. Updates still go pod by pod.
   podManagementPolicy: {{ .Values.podManagementPolicy | default "Parallel" }}
-  updateStrategy: {type: RollingUpdate}
+  # Without a partition, a deleted pod may come back with the old settings, such as those of `recoverFrom`.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
@@ -103,6 +110,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/quorate}
             {{- include "quorate.certificateMounts" $ | trim | nindent 12 }}
+            {{- if include "quorate.foundingRecord" . }}
+            - {name: founding-token, mountPath: /var/run/secrets/kubernetes.io/serviceaccount, readOnly: true}
+            {{- end }}
             {{- if .Values.limits }}
             - {name: limits, mountPath: /etc/quorate/limits, readOnly: true}
             {{- end }}
@@ -133,6 +143,13 @@ spec:
           secret:
             secretName: {{ tpl .Values.auth.token.privateKey.existingSecret . }}
             defaultMode: 0400
+        {{- end }}
+        {{- with include "quorate.foundingRecord" . }}
+        # With the items named, the pod waits until Kubernetes has filled the secret.
+        - name: founding-token
+          secret:
+            secretName: {{ . }}
+            items: [{key: token, path: token}, {key: ca.crt, path: ca.crt}, {key: namespace, path: namespace}]
         {{- end }}
   {{- if .Values.persistence.enabled }}
   # Kubernetes does not let it change either.
