@@ -1,10 +1,58 @@
-# Alerts for faults that etcd's own alerts cannot see, in the storage engine, the space limits, the WAL disk and
-# the clients. Use them beside the alerts of etcd's mixin, which work unchanged.
+# Alerts for members and their quorum, the storage engine, the space limits, the WAL disk and the clients. They are
+# enough alone. The alerts of etcd's mixin work beside them. Each cluster needs its own job or namespace.
 #
 #   promtool test rules quorate.test.yml
 #
 # docs/operations/alerts.md has a runbook entry for each alert.
 groups:
+- name: quorate-cluster
+  rules:
+  - alert: QuorateMemberDown
+    # The peers tell this, because a pod that is gone has no target.
+    expr: |-
+      max by (namespace, job, Remote) (etcd_network_active_peers and etcd_network_known_peers == 1) == 0
+    for: 3m
+    labels: {severity: warning}
+    annotations:
+      summary: "Member {{ $labels.Remote }} of {{ $labels.job }} is down."
+      description: "Its process or its machine has stopped, or else the network or TLS keeps it from its peers. No member is connected to it."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratememberdown
+  - alert: QuorateQuorumAtRisk
+    # With two voters, any fault costs the quorum, but none has occurred while both are connected.
+    expr: |-
+      quorate_voters_reachable < quorate_voters
+      and quorate_voters_reachable == floor(quorate_voters / 2) + 1
+      and etcd_server_is_leader == 1
+    for: 10m
+    labels: {severity: critical}
+    annotations:
+      summary: "One more failure costs {{ $labels.job }} its quorum."
+      description: "Members have stopped, or else are cut off. The leader {{ $labels.instance }} reaches only {{ $value }} voters, itself included. Restart no member."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratequorumatrisk
+  - alert: QuorateNoLeader
+    # QuorateMemberDamaged covers a member that repairs itself beside a leader.
+    expr: |-
+      etcd_server_has_leader == 0 and quorate_voters > 0
+      or max by (namespace, job) (etcd_server_has_leader and quorate_repair_in_progress) == 0
+      unless on (namespace, job) quorate_voters > 0
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "{{ or $labels.instance $labels.job }} has no leader."
+      description: "A majority of the members has stopped, or else this member is cut off from them. It serves no writes and no linearizable reads."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratenoleader
+  - alert: QuorateClusterDown
+    # Targets that have vanished, as deleted pods do, count for an hour.
+    expr: |-
+      max by (namespace, job) (up and on (job, instance) last_over_time(quorate_engine_info[168h])) == 0
+      or group by (namespace, job) (last_over_time(quorate_engine_info[1h]))
+      unless on (namespace, job) (quorate_engine_info or quorate_repair_in_progress)
+    for: 1m
+    labels: {severity: critical}
+    annotations:
+      summary: "No member of {{ $labels.job }} answers."
+      description: "All members have stopped, or else Prometheus cannot reach them."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quorateclusterdown
 - name: quorate-engine
   rules:
   - alert: QuorateEngineNotDurable
@@ -264,12 +312,16 @@ groups:
       description: "The {{ $labels.use }} certificate of {{ $labels.instance }} for the {{ $labels.side }} side does not verify: {{ $labels.reason }}."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratecertificateinvalid
   - alert: QuoratePeerCannotReconnect
-    expr: quorate_peer_reconnectable == 0
+    # QuorateMemberDown covers a peer that is not connected.
+    expr: |-
+      quorate_peer_reconnectable == 0
+      unless on (job, instance, To) (label_replace(etcd_network_active_peers, "To", "$1", "Remote", "(.*)") == 0
+        and on (namespace, job, Remote) max by (namespace, job, Remote) (etcd_network_active_peers) == 0)
     for: 5m
     labels: {severity: critical}
     annotations:
       summary: "{{ $labels.instance }} could not connect to a peer again."
-      description: "New TLS handshakes of {{ $labels.instance }} with member {{ $labels.To }} fail, so the next restart can cost the quorum."
+      description: "A certificate, a CA or a firewall has changed: member {{ $labels.To }} runs, but new connections of {{ $labels.instance }} to it fail. The next restart can cost the quorum."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratepeercannotreconnect
   - alert: QuorateTlsFilesNotRead
     expr: quorate_tls_files_unusable > 0
@@ -307,7 +359,6 @@ groups:
       description: "Its earlier rules stay in force, but it would not start again with this file."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratelimitsfileunusable
   - alert: QuorateLimitsDiffer
-    # Each cluster needs its own job or namespace.
     expr: min by (namespace, job) (quorate_limit_rules_digest) != max by (namespace, job) (quorate_limit_rules_digest)
     for: 15m
     labels: {severity: warning}

@@ -191,3 +191,46 @@ tests:
     - {labels: '{alertname="QuorateTlsFilesNotRead"}', value: 1}
     - {labels: '{alertname="QuorateBackupBehind"}', value: 1}
     - {labels: '{alertname="QuorateBackupFails"}', value: 1}
+
+# The fault of each cluster is its job.
+- interval: 1m
+  input_series:
+  - {series: 'etcd_network_known_peers{job="one of three", instance="a", Remote="3"}', values: '1x30'}
+  - {series: 'etcd_network_active_peers{job="one of three", instance="a", Remote="3"}', values: '1x9 0x20'}
+  - {series: 'quorate_peer_reconnectable{job="one of three", instance="a", To="3"}', values: '1x9 0x20'}
+  - {series: 'quorate_voters{job="one of three", instance="a"}', values: '3x30'}
+  - {series: 'quorate_voters_reachable{job="one of three", instance="a"}', values: '3x9 2x20'}
+  - {series: 'etcd_server_is_leader{job="one of three", instance="a"}', values: '1x30'}
+  - {series: 'quorate_voters{job="one of five", instance="a"}', values: '5x30'}
+  - {series: 'quorate_voters_reachable{job="one of five", instance="a"}', values: '5x9 4x20'}
+  - {series: 'etcd_server_is_leader{job="one of five", instance="a"}', values: '1x30'}
+  - {series: 'etcd_network_known_peers{job="removed", instance="a", Remote="3"}', values: '1x9 0x20'}
+  - {series: 'etcd_network_active_peers{job="removed", instance="a", Remote="3"}', values: '1x9 0x20'}
+  - {series: 'quorate_peer_reconnectable{job="removed", instance="a", To="3"}', values: '1x9 0x20'}
+  - {series: 'quorate_voters{job="removed", instance="a"}', values: '3x9 2x20'}
+  - {series: 'quorate_voters_reachable{job="removed", instance="a"}', values: '3x9 2x20'}
+  - {series: 'etcd_server_is_leader{job="removed", instance="a"}', values: '1x30'}
+  - {series: 'etcd_network_active_peers{job="one link", instance="a", Remote="3"}', values: '1x9 0x20'}
+  - {series: 'quorate_peer_reconnectable{job="one link", instance="a", To="3"}', values: '1x9 0x20'}
+  - {series: 'etcd_network_active_peers{job="one link", instance="b", Remote="3"}', values: '1x30'}
+  - {series: 'quorate_voters{job="two of three", instance="a"}', values: '3x30'}
+  - {series: 'etcd_server_has_leader{job="two of three", instance="a"}', values: '1x9 0x20'}
+  - {series: 'quorate_repair_in_progress{job="all damaged", instance="a"}', values: '0x27 1x2'}
+  - {series: 'etcd_server_has_leader{job="all damaged", instance="a"}', values: '1x27 0x2'}
+  - {series: 'up{job="all stopped", instance="a"}', values: '1x9 0x20'}
+  - {series: 'quorate_engine_info{job="all stopped", instance="a"}', values: '1x9 stale'}
+  - {series: 'quorate_engine_info{job="all pods gone", instance="a"}', values: '1x9 stale'}
+  - {series: 'quorate_engine_info{job="pod replaced", instance="a"}', values: '1x9 stale'}
+  - {series: 'quorate_engine_info{job="pod replaced", instance="b"}', values: '_x10 1x20'}
+  - {series: 'up{job="another program", instance="a"}', values: '0x30'}
+  promql_expr_test:
+  - expr: sum by (alertname, job) (ALERTS{alertstate="firing"})
+    eval_time: 30m
+    exp_samples:
+    - {labels: '{alertname="QuorateMemberDown", job="one of three"}', value: 1}
+    - {labels: '{alertname="QuorateQuorumAtRisk", job="one of three"}', value: 1}
+    - {labels: '{alertname="QuoratePeerCannotReconnect", job="one link"}', value: 1}
+    - {labels: '{alertname="QuorateNoLeader", job="two of three"}', value: 1}
+    - {labels: '{alertname="QuorateNoLeader", job="all damaged"}', value: 1}
+    - {labels: '{alertname="QuorateClusterDown", job="all stopped"}', value: 1}
+    - {labels: '{alertname="QuorateClusterDown", job="all pods gone"}', value: 1}

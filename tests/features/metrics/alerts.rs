@@ -89,6 +89,12 @@ const FAULTS: &[(&str, &[&str])] = &[
         ],
     ),
 ];
+/// The alerts after the first, the second and the third of three members has died.
+const DEATHS: [&[&str]; 3] = [
+    &["QuorateMemberDown", "QuorateQuorumAtRisk"],
+    &["QuorateMemberDown", "QuorateNoLeader"],
+    &["QuorateClusterDown"],
+];
 /// Alerts whose faults take longer than a test: hours of growth, 100 MB of free pages, a slow
 /// network for minutes. A disk that fills needs a mount: `faults::cluster::disk` makes one, and
 /// `doctor` there has the alert's rule.
@@ -510,7 +516,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             }
         }
         let made = FAULTS.iter().flat_map(|(_, alerts)| alerts.iter().copied());
-        let known: BTreeSet<&str> = made.chain(NOT_MADE).collect();
+        let known: BTreeSet<&str> = made.chain(DEATHS.concat()).chain(NOT_MADE).collect();
         let unknown: Vec<_> = all.difference(&known).collect();
         assert!(unknown.is_empty(), "no fault is made for {unknown:?}");
 
@@ -520,6 +526,41 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         );
         let fired = prometheus.ask(&query).unwrap();
         assert!(fired.is_empty(), "healthy members have alerts: {fired:?}");
+    });
+}
+
+/// Waits until the `expected` alerts have fired, and no other of Quorate's is even pending.
+async fn only_fire(prometheus: &Prometheus, job: &str, expected: &[&str]) {
+    for alert in expected {
+        fires(prometheus, job, alert).await;
+    }
+    let excused = [expected, &OF_A_SLOW_MACHINE].concat().join("|");
+    let others =
+        format!("ALERTS{{job=\"{job}\",alertname=~\"Quorate.*\",alertname!~\"{excused}\"}}");
+    wait_for(&format!("no other alert of {job}"), || async {
+        let others = prometheus.ask(&others)?;
+        if others.is_empty() { Ok(()) } else { Err(format!("{others:?}")) }
+    })
+    .await;
+}
+
+#[test]
+fn dead_members_fire_their_own_alerts_and_no_others() {
+    needs::require!(Slow, Program("prometheus"));
+    rig::run(async {
+        let dir = tempfile::tempdir().unwrap();
+        let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
+        let prometheus = prometheus(&[("store", cluster.client_ports())].into(), dir.path());
+        wait_for("a scrape of each member", || async {
+            let scraped = prometheus.ask("quorate_voters_reachable == 3")?.len();
+            if scraped == 3 { Ok(()) } else { Err(format!("{scraped} of 3")) }
+        })
+        .await;
+        only_fire(&prometheus, "store", &[]).await;
+        for (node, expected) in DEATHS.into_iter().enumerate() {
+            cluster.kill(node);
+            only_fire(&prometheus, "store", expected).await;
+        }
     });
 }
 
