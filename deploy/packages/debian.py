@@ -11,11 +11,8 @@ from documents import documents
 HERE = Path(__file__).parent
 DEPLOY = HERE.parent
 REPOSITORY = DEPLOY.parent
-# dpkg asks before an upgrade replaces a changed file of these.
-CONFIGURATION = {
-    "etc/quorate/quorate.yml": DEPLOY / "systemd/quorate.yml",
-    "etc/quorate/proxy.env": DEPLOY / "systemd/proxy.env",
-}
+# `postinst` copies these to /etc/quorate. As conffiles, they would make an upgrade stop with a question.
+CONFIGURATION = ["quorate.yml", "proxy.env"]
 # The format demands an address, and the project has none.
 MAINTAINER = "The Quorate authors <nobody@quorate.invalid>"
 UNITS = [
@@ -32,16 +29,19 @@ def content(release, binary, manual):
     """What the package installs. The data directory is made by `postinst`, so that no removal deletes it."""
     tree = Tree(release.time)
     tree.file("usr/bin/quorate", binary, 0o755)
-    tree.file("usr/lib/quorate/backup", (DEPLOY / "systemd/backup").read_bytes(), 0o755)
-    for path, source in CONFIGURATION.items():
-        tree.file(path, source.read_bytes())
+    for script in ["backup", "may-start"]:
+        tree.file(f"usr/lib/quorate/{script}", (DEPLOY / "systemd" / script).read_bytes(), 0o755)
+    tree.folder("etc/quorate")
+    for name in CONFIGURATION:
+        tree.file(f"usr/share/quorate/{name}", (DEPLOY / "systemd" / name).read_bytes())
+    tree.file("usr/share/lintian/overrides/quorate", (HERE / "debian/lintian-overrides").read_bytes())
     for unit in UNITS:
         tree.file(f"usr/lib/systemd/system/{unit}", (DEPLOY / "systemd" / unit).read_bytes())
     for name, page in manual.pages().items():
         tree.file(f"usr/share/man/man{name[-1]}/{name}.gz", gz(page.encode()))
-    tree.file("usr/share/bash-completion/completions/quorate", manual.bash())
-    tree.file("usr/share/zsh/vendor-completions/_quorate", manual.zsh())
-    tree.file("usr/share/fish/vendor_completions.d/quorate.fish", manual.fish())
+    tree.file("usr/share/bash-completion/completions/quorate", manual.completions["bash"])
+    tree.file("usr/share/zsh/vendor-completions/_quorate", manual.completions["zsh"])
+    tree.file("usr/share/fish/vendor_completions.d/quorate.fish", manual.completions["fish"])
     doc = "usr/share/doc/quorate"
     tree.file(f"{doc}/copyright", (HERE / "debian/copyright").read_bytes())
     tree.file(f"{doc}/changelog.gz", gz(changelog(release).encode()))
@@ -74,7 +74,6 @@ def control(release, architecture, tree):
     )
     about = Tree(release.time)
     about.file("control", text)
-    about.file("conffiles", "".join(f"/{path}\n" for path in CONFIGURATION))
     about.file("md5sums", "".join(f"{hashlib.md5(content).hexdigest()}  {path}\n" for path, content in files))
     for script in ["preinst", "postinst", "prerm", "postrm"]:
         about.file(script, (HERE / "debian" / script).read_bytes(), 0o755)

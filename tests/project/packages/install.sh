@@ -57,12 +57,16 @@ package --install /tmp/quorate.deb
 echo acknowledged >/var/lib/quorate/data
 echo '# changed by the operator' >>/etc/quorate/quorate.yml
 
-echo "== an upgrade"
-package --install /tmp/quorate.deb
+echo "== an unattended upgrade to a package with another configuration"
+dpkg-deb --raw-extract /tmp/quorate.deb /tmp/next
+echo '# changed by the release' >>"$(find /tmp/next -name quorate.yml -not -path '*/doc/*')"
+sed -i /quorate.yml/d /tmp/next/DEBIAN/md5sums
+dpkg-deb --root-owner-group -Znone --build /tmp/next /tmp/next.deb
+package --install /tmp/next.deb </dev/null
 grep -q 'changed by the operator' /etc/quorate/quorate.yml || fail "the upgrade replaces the configuration"
 [ -e "$wants" ] || fail "the upgrade disables the service"
 grep -q acknowledged /var/lib/quorate/data || fail "the upgrade loses data"
-dpkg --verify quorate | grep -v ' c /etc/quorate/quorate.yml' && fail "files differ from the package"
+dpkg --verify quorate | grep . && fail "files differ from the package"
 
 echo "== a removal"
 package --remove quorate

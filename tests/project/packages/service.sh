@@ -52,8 +52,9 @@ grep --only-matching --max-count=1 'apt install ./quorate_VERSION_amd64.deb' "$p
 commands() { sed "1,/^$2/d" "$pages/$1" | sed '1,/^```sh$/d; /^```$/,$d' | grep .; }
 commands snapshots.md '## Scheduled snapshots' >"$folder/root/packages/backup"
 commands network.md 'The Debian package has this command' >"$folder/root/packages/proxy"
-commands migration.md '\*\*With the unit of etcd' >"$folder/root/packages/unit"
-commands migration.md '\*\*With the Debian package' >"$folder/root/packages/takeover"
+commands migration.md '#### 1. ' >"$folder/root/packages/unit"
+commands migration.md '#### 2. ' >"$folder/root/packages/takeover"
+commands migration.md '#### 3. ' >"$folder/root/packages/purge"
 systemd-nspawn --quiet --directory="$folder/root" --boot --private-network --register=no --keep-unit --machine=quorate-test \
     --console=pipe ${PROGRAM:+--bind-ro="$PROGRAM:/opt/program"} </dev/null >"$folder/console" 2>&1 &
 machine=$!
@@ -96,6 +97,7 @@ begin "the units"
 systemd-analyze verify quorate.service quorate-proxy.service quorate-backup.service quorate-backup.timer \
     quorate-verify.service quorate-verify.timer || fail "a unit"
 systemd-analyze security quorate.service | tail -n 1
+! systemctl show --property=After multi-user.target | grep -qw quorate.service || fail "a boot would wait for a quorum"
 
 begin "a scheduled backup"
 bash -ex /packages/backup || fail "no backup"
@@ -159,9 +161,18 @@ if systemctl cat etcd >/dev/null 2>&1; then
     ! grep -q /usr/bin/etcd "/proc/$(systemctl show --property=MainPID --value etcd)/cmdline" ||
         fail "the unit of etcd still runs etcd"
     [ "$($client get written-by --print-value-only)" = etcd ] || fail "the unit of etcd runs on other data"
-    editor() { :; }
+    before=$(systemctl show --property=MainPID --value etcd)
+    apt install --reinstall /packages/quorate.deb
+    [ "$(systemctl show --property=MainPID --value etcd)" != "$before" ] || fail "an upgrade does not restart the unit of etcd"
+    systemctl stop etcd
+    systemctl start quorate
+    ! systemctl --quiet is-active quorate || fail "an empty member takes the port while the unit of etcd is stopped"
     source /packages/takeover </dev/null
+    source /packages/purge </dev/null >/packages/said || { cat /packages/said; fail "no purge"; }
+    [ ! -e /var/lib/etcd ] || fail "etcd is not purged"
+    systemctl restart quorate
     [ "$($client get written-by --print-value-only)" = etcd ] || fail "the data of etcd is lost"
+    $client member list | grep -qF ", $(hostname), " || fail "the member has another name"
     took "taken over, with the data kept"
 fi
 echo "all steps done"
