@@ -45,8 +45,7 @@ impl Repository {
         for file in ["scripts/release", "scripts/testing/parts"] {
             fs::copy(root.join(file), dir.join(file)).unwrap();
         }
-        let scripts =
-            "test testing/summary package check-image install-packages install-cargo-deny";
+        let scripts = "test test-machines testing/summary package check-image install-packages install-cargo-deny";
         let stubs = scripts.split(' ').map(|name| dir.join("scripts").join(name));
         for path in stubs.chain([dir.join("bin/cargo")]) {
             fs::write(&path, STUB).unwrap();
@@ -97,6 +96,10 @@ fn a_release_goes_on_where_it_has_failed_and_tags_last() {
     {
         assert!(calls.contains(step), "{step}: {calls}");
     }
+    assert!(
+        calls.ends_with("test-machines hosts\n") && calls.contains("machines nodes\n"),
+        "{calls}"
+    );
     let tagged = repository.shell("git log --format=%s v0.2.0; cat CHANGELOG.md docs/formats.md");
     assert_eq!(tagged, "Release 0.2.0\nfirst\n## 0.2.0\n| 2 | 0.2.0 |\n");
     assert_eq!(repository.release("0.2.0", NOTHING).unwrap(), "");

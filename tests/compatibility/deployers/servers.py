@@ -48,10 +48,6 @@ class Server:
         expect(not config.get("Entrypoint") and not config.get("User"), "the image has an entry point or a user")
         return Image(self.home / "image", dict(it.split("=", 1) for it in config["Env"]), config["WorkingDir"])
 
-    def names(self) -> list[str]:
-        """The references under which a built image loads."""
-        return list(json.loads((self.home / "archive/manifest.json").read_text())[0]["RepoTags"])
-
     def with_shell(self, programs: str, layer: Path) -> Image:
         """Follows the recipe for an image with a shell, whose etcd is in the directory `programs`."""
         recipe = (REPOSITORY / "deploy/deployers/Containerfile").read_text().replace("${PROGRAMS}", programs)

@@ -6,7 +6,6 @@ from cases.etcd_manager import EtcdManager
 from cases.etcd_operator import EtcdOperator
 from cases.hypershift import HyperShift
 from cases.k0smotron import K0smotron
-from cases.kubeadm import Kubeadm
 from cases.kubespray import Kubespray
 from cases.rke2 import Rke2
 from cases.talos import Talos
@@ -14,7 +13,6 @@ from cases.testcontainers import Testcontainers
 from deployer import Deployer
 
 DEPLOYERS: dict[str, type[Deployer]] = {
-    "kubeadm": Kubeadm,
     "talos": Talos,
     "rke2": Rke2,
     "kubespray": Kubespray,

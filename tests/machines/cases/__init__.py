@@ -1,0 +1,1 @@
+"""Each case runs in a sandbox of its own."""
