@@ -421,7 +421,8 @@ fn an_extra_variable_replaces_that_of_the_chart() {
     let own = Release::of(json!({})).container()["env"].as_array().unwrap().clone();
     let extra =
         ["ETCD_INITIAL_CLUSTER", "ETCD_LOG_LEVEL"].map(|it| json!({"name": it, "value": "a"}));
-    let release = Release::of(json!({"extraEnvVars": extra}));
+    let release = Release::of(json!({"extraEnvVars": [extra[0], own[0], extra[1]]}));
+    assert_eq!(release.container()["env"][0]["name"], "MY_POD_NAME");
     let variables = release.container()["env"].as_array().unwrap();
     assert!(variables.len() == own.len() && variables.ends_with(&extra), "{variables:?}");
 }

@@ -241,12 +241,15 @@ impl Remedies<'_> {
 /// The headings of the chart's recipes that help after `refusal`.
 fn recipe(refusal: &Refusal) -> &'static str {
     match refusal {
-        Refusal::Removed => "\"Changing the members\"",
         Refusal::Peers(Obstacle::Alone | Obstacle::AllDamaged) => "\"All volumes lost\"",
         Refusal::Peers(Obstacle::NoMajority) => "\"A lost majority\"",
-        Refusal::Peers(Obstacle::Unreachable | Obstacle::NoLeader | Obstacle::Behind) => {
-            "\"A lost majority\", if the other pods do not come back with their volumes,"
-        }
+        Refusal::Peers(
+            Obstacle::Unreachable
+            | Obstacle::NoLeader
+            | Obstacle::Behind
+            | Obstacle::GoneOn(_)
+            | Obstacle::NotNamed(_),
+        ) => "\"A lost majority\", if the other pods do not come back with their volumes,",
         _ => "\"Replacing a member\"",
     }
 }

@@ -4,7 +4,7 @@ import json
 from argparse import Namespace
 
 from manual import blocks, filled
-from nodes import SHARE
+from nodes import SHARE, cut_power
 from releases import CHART, Platform, Release, platform
 from system import REPOSITORY, expect, run, say, until
 
@@ -62,14 +62,28 @@ def lose_two_volumes_while_the_third_is_away(release: Release) -> None:
     say("two lost volumes found nothing while the third member is away")
 
 
-def recover(release: Release, survivor: str) -> None:
+def recover(release: Release, survivor: str, are_nodes_gone: bool = False) -> None:
     lost = [pod for pod in PODS if pod != survivor]
-    release.await_log(lost[0], 'follow \\"A lost majority\\"')
+    if not are_nodes_gone:
+        release.await_log(lost[0], 'follow \\"A lost majority\\"')
     commands = "".join(blocks(PAGE, "#### A lost majority"))
     if survivor != PODS[2]:
         commands = filled(commands, {survivor: "OTHER", PODS[2]: survivor, "OTHER": PODS[2]})
     follow(release, commands)
     expect_members(release, 3, f"a lost majority, from {survivor}")
+
+
+def lose_both_workers(release: Release) -> None:
+    on = release.platform
+    first, *workers = on.nodes
+    survivor, *_ = release.sh(
+        f"kubectl get pod --field-selector spec.nodeName={first.name} -o name | cut -d/ -f2"
+    ).split()
+    with on.lock:
+        on.nodes = [first]
+    cut_power(workers)
+    release.sh(f"kubectl delete node {' '.join(worker.name for worker in workers)}")
+    recover(release, survivor, are_nodes_gone=True)
 
 
 def case(options: Namespace) -> None:
@@ -114,3 +128,4 @@ def case(options: Namespace) -> None:
         expect(not follow(release, "ctl get first"), "the new cluster has the old data")
         with release.observed():
             expect_members(release, 3, "founded anew")
+            lose_both_workers(release)

@@ -111,6 +111,9 @@ class Story:
 
     def move(self, host: Host) -> None:
         self.follow(host, blocks(PAGE, "#### 2. ")[0])
+        # A volume that is still mounted there would be emptied.
+        host.sh("mount --bind /var/lib/quorate /var/lib/etcd")
+        host.sh(blocks(PAGE, "#### 3. ")[0] + "test -d /var/lib/quorate/member; umount /var/lib/etcd")
         host.sh(blocks(PAGE, "#### 3. ")[0] + "test ! -e /var/lib/etcd")
 
     def go_back(self, host: Host) -> None:

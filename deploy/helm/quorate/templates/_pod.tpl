@@ -64,16 +64,16 @@ securityContext: {{- . | nindent 2 }}
 {{- define "quorate.environment" -}}
 {{- $extra := include "quorate.render" (list . (.Values.extraEnvVars | default list)) | fromYamlArray }}
 {{- $names := list }}
-{{- range $extra }}{{ $names = append $names .name }}{{ end }}
+{{- $added := list }}
+{{- range $extra }}
+{{- /* The chart's values refer to this one, so it has to come before them. */}}
+{{- if ne .name "MY_POD_NAME" }}{{ $names = append $names .name }}{{ $added = append $added . }}{{ end }}
+{{- end }}
 {{- $own := list }}
 {{- range (include "quorate.ownVariables" . | fromYaml).env }}
 {{- if not (has .name $names) }}{{ $own = append $own . }}{{ end }}
 {{- end -}}
-env:
-  {{- toYaml $own | nindent 2 }}
-  {{- with .Values.extraEnvVars }}
-  {{- include "quorate.render" (list $ .) | nindent 2 }}
-  {{- end }}
+env: {{- concat $own $added | toYaml | nindent 2 }}
 {{- with (.Values.backup).existingSecret }}
 envFrom:
   - secretRef: {name: {{ tpl . $ }}}
