@@ -91,6 +91,11 @@ impl StartError {
                 remedy(),
                 path.with_file_name(SYNC_MARK).display()
             ),
+            Self::Dir { path, source } if source.kind() == std::io::ErrorKind::PermissionDenied => {
+                let path = std::path::absolute(path).unwrap_or_else(|_| path.clone());
+                let user = nix::unistd::geteuid();
+                format!("{text}. Let the user {user} write {}, or its parent", path.display())
+            }
             Self::Wal(error) if error.is_damage() => remedy(),
             Self::Directory(error) if error.needs_remedy() => remedy(),
             _ => text,

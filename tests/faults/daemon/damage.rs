@@ -322,6 +322,6 @@ fn a_directory_that_may_not_be_written_is_told() {
     setup.user = Some(NOBODY);
     let said = setup.refused();
     assert!(said.contains("cannot access data directory"), "{said}");
-    assert!(said.contains(&setup.data.display().to_string()), "{said}");
+    assert!(said.contains(&format!("user {NOBODY} write {}", setup.data.display())), "{said}");
     assert!(!setup.data.exists());
 }
