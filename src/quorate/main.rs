@@ -1,5 +1,8 @@
 //! The entry point: runs the program that the command line selects, and exits with its exit code.
 
+#[cfg(target_env = "musl")]
+mod error_texts;
+
 use std::ffi::OsString;
 use std::process::ExitCode;
 

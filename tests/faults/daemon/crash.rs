@@ -403,7 +403,8 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
     let runtime = runtime();
     let mut daemon = setup.start();
     // A segment has 4 MB in the tests of a debug build, and else 64 MB. This needs the third.
-    let value = vec![b'v'; if cfg!(debug_assertions) { 70_000 } else { 1_100_000 }];
+    let is_debug = cfg!(debug_assertions) && !crate::kit::process::is_given();
+    let value = vec![b'v'; if is_debug { 70_000 } else { 1_100_000 }];
     runtime.block_on(async {
         let client = daemon.client();
         for n in 0..140 {

@@ -338,6 +338,8 @@ impl Row for Case {
 
     fn applies_to(&self, engine: &str) -> bool {
         match self.fault {
+            // A static program loads no shim.
+            At(_, ReadError) if crate::kit::process::is_given() => false,
             // Only redb has a file for long values.
             At(LongValue, Cut | Missing | ReadError) => engine == "redb",
             At(PageChecksums, _) => engine == "bbolt",
