@@ -48,7 +48,7 @@ class Story:
         definitions, self.swap, self.wait, self.settings, self.back = blocks(PAGE, "## Under kubeadm")
         definitions = filled(definitions, {f"10.0.0.{it.number}:": f"{it.address}:" for it in nodes})
         # The verdict is that the versions are mixed, or unknown.
-        self.definitions = filled(definitions, {"quorate ctl doctor": ""})
+        self.definitions = filled(definitions, {"quorate ctl doctor": "", "grep image:": "grep -q image:"})
         self.writers = [Writer(node, self.administrator()) for node in nodes]
 
     def administrator(self) -> Client:
@@ -111,7 +111,8 @@ class Story:
         self.check(f"{node.name} has repaired its database")
 
     def upgrade(self) -> None:
-        flags = "--ignore-preflight-errors=SystemVerification"
+        # These nodes have no CoreDNS, and their image `pause` fails the job that asks for its version.
+        flags = "--ignore-preflight-errors=SystemVerification,CoreDNSUnsupportedPlugins,CoreDNSMigration,CreateJob"
         for node in self.nodes:
             node.use(NEWER, "kubeadm")
             node.sh(f"kubeadm upgrade {f'apply --yes v{NEWER}' if node is self.first else 'node'} {flags}")
