@@ -139,6 +139,7 @@ fn container(
     store: &Store,
     all: &[Machine; 3],
     machine: &Machine,
+    release: &Release,
     pod: &Value,
     containers: &str,
 ) -> Command {
@@ -181,10 +182,13 @@ fn container(
     let mut env = BTreeMap::new();
     for variable in list(&container["env"]) {
         let name = string(&variable["name"]);
+        let key = &variable["valueFrom"]["configMapKeyRef"]["key"];
         let value = match &*name {
             "MY_POD_NAME" | "ETCD_NAME" => machine.name.clone(),
             "MY_POD_IP" => machine.peer.ip().to_string(),
-            "ETCD_INITIAL_CLUSTER_STATE" => "new".to_owned(),
+            _ if key.is_string() => {
+                expanded(&release.object("ConfigMap")["data"][string(key)], &env)
+            }
             _ => expanded(&variable["value"], &env),
         };
         env.insert(name, value);
@@ -211,6 +215,8 @@ fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate()
         }
         symlink(certificates.path().join("public.crt"), store.path("ca/ca.crt")).unwrap();
         let values = json!({
+            // No Kubernetes runs here.
+            "foundingRecord": false,
             "extraEnvVars": CREDENTIALS.map(|(name, value)| json!({"name": name, "value": value})),
             "backup": {
                 "to": to, "interval": "10ms", "caSecret": "ca", "publicKey": store.keygen("private/key"),
@@ -220,15 +226,15 @@ fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate()
         });
         let pods = machines(&store, ["prod-quorate-0", "prod-quorate-1", "prod-quorate-2"]);
         let members = |release: &Release| {
-            start(&pods, |it| container(&store, &pods, it, release.pod(), "containers"))
+            start(&pods, |it| container(&store, &pods, it, release, release.pod(), "containers"))
         };
-        let run = |machine, pod: &Value, kind| {
-            succeeded(&container(&store, &pods, machine, pod, kind).output().unwrap())
+        let run = |machine, release: &Release, pod: &Value, kind| {
+            succeeded(&container(&store, &pods, machine, release, pod, kind).output().unwrap())
         };
         let release = Release::render(&values, &[]).unwrap();
         let (at, old) = disaster(&store, &pods, members(&release)).await;
         let job = &release.object("CronJob")["spec"]["jobTemplate"]["spec"]["template"];
-        assert_has(&run(&pods[0], job, "containers"), &["the backup is sound"]);
+        assert_has(&run(&pods[0], &release, job, "containers"), &["the backup is sound"]);
 
         let steps =
             after(after(include_str!("../../../deploy/README.md"), "**To restore it**"), "```sh");
@@ -242,7 +248,7 @@ fn the_chart_verifies_and_restores_from_a_store_with_a_self_signed_certificate()
         let release = Release::render(&values, &["--set-string", flags]).unwrap();
         // A pod that restarts runs its init container again.
         for pod in pods.iter().chain(&pods[..1]) {
-            run(pod, release.pod(), "initContainers");
+            run(pod, &release, release.pod(), "initContainers");
         }
         assert_restored(&members(&release), old).await;
     });
