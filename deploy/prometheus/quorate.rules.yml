@@ -47,7 +47,7 @@ groups:
       max by (namespace, job) (up and on (job, instance) last_over_time(quorate_engine_info[168h])) == 0
       or group by (namespace, job) (last_over_time(quorate_engine_info[1h]))
       unless on (namespace, job) (quorate_engine_info or quorate_repair_in_progress)
-    for: 1m
+    for: 3m
     labels: {severity: critical}
     annotations:
       summary: "No member of {{ $labels.job }} answers."
