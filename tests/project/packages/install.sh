@@ -12,7 +12,7 @@ mkdir -p "$2/root/tmp"
 cp "$1" "$2/root/tmp/quorate.deb"
 
 exec chroot "$2/root" sh -eu <<'STEPS'
-export LC_ALL=C
+export LC_ALL=C TMPDIR=/tmp
 package() { dpkg --no-triggers --force-unsafe-io "$@"; }
 fail() { echo "FAILED: $1"; exit 1; }
 wants=/etc/systemd/system/multi-user.target.wants/quorate.service

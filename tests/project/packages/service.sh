@@ -153,7 +153,7 @@ if systemctl cat etcd >/dev/null 2>&1; then
     begin "taking over from Debian's etcd"
     apt purge quorate
     rm -r /var/lib/quorate
-    systemctl start etcd
+    systemctl enable --now etcd
     $client put written-by etcd
     apt install /packages/quorate.deb
     ! systemctl --quiet is-enabled quorate || fail "the service would start beside etcd"
