@@ -143,7 +143,15 @@ class Release:
     def lose_volumes(self, pods: list[str]) -> None:
         claims = " ".join(f"data-{pod}" for pod in pods)
         self.sh(f"kubectl delete pvc {claims} --ignore-not-found --wait=false")
-        self.sh(f"kubectl delete pod {' '.join(pods)} --ignore-not-found")
+        self.delete(pods)
+
+    def delete(self, pods: list[str]) -> None:
+        """kubectl's own wait can miss the deletion, and then waits for the pod that has taken the name."""
+        named = f"pod {' '.join(pods)} --ignore-not-found"
+        identities = f"kubectl get {named} --no-headers -o custom-columns=:metadata.uid"
+        old = set(self.sh(identities).split())
+        self.sh(f"kubectl delete {named} --wait=false")
+        until(f"the end of {pods}", lambda: old.isdisjoint(self.sh(identities).split()))
 
     def await_log(self, pod: str, text: str) -> str:
         return until(f"{text} in the log of {pod}", lambda: self.sh(f"kubectl logs {pod} | grep -F '{text}'"))

@@ -49,7 +49,7 @@ class Operator:
             with suppress(Failure):
                 self.release.sh(f"{definitions}ctl member add {pods[-1]} --learner --peer-urls={url}")
         elif kind == "delete":
-            self.release.sh(f"kubectl delete pod {' '.join(pods)} --ignore-not-found")
+            self.release.delete(pods)
         else:
             self.release.lose_volumes(pods)
         return f"{kind} {''.join(pod[-1] for pod in pods)}"
