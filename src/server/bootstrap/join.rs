@@ -98,7 +98,7 @@ impl RetryingResolver<'_> {
 /// each name. URLs are compared as strings first, to avoid needless DNS lookups.
 ///
 /// Unlike etcd, `initial` may also list members that are not added yet, if it spells the URLs of
-/// the others as the cluster does. So all pods of a StatefulSet can have one list, and join in turn.
+/// the others as the cluster does. So the pods of a StatefulSet can share a list, and join in turn.
 pub fn adopt<'a>(
     initial: &'a BTreeMap<String, Vec<Url>>,
     existing: &RemoteCluster,

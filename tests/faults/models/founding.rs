@@ -163,7 +163,9 @@ impl Model for Founding {
                 next.pods[pod].phase = Voting;
             }
             Step::Join(pod) if is(pod, Empty) && state.has_quorum(3) => {
-                next.pods[pod] = Pod { phase: Voting, cluster: 3, has_write: false };
+                // A repair fetches its copy before the member votes.
+                let has_write = state.voters(3).any(|it| it.has_write);
+                next.pods[pod] = Pod { phase: Voting, cluster: 3, has_write };
             }
             Step::Publish(pod) if is(pod, Voting) && has_quorum(pod) => {
                 let has_write = state.voters(state.pods[pod].cluster).any(|it| it.has_write);
