@@ -114,6 +114,11 @@ class Release:
     def sh(self, commands: str, text: str = "") -> str:
         return self.platform.sh(f"cd {self.namespace}; export KUBECONFIG=$PWD/kubeconfig; {commands}", text)
 
+    def follow(self, commands: str) -> str:
+        """Runs commands that use the definitions of the manual's recipes."""
+        definitions = "".join(blocks("deploy/README.md", "### Recipes for the chart"))
+        return self.sh(filled(definitions, {".default.": f".{self.namespace}."}) + commands)
+
     def call(self, method: str, body: object) -> dict[str, dict[str, str]] | None:
         return self.client.post(f"{self.address}:2379", f"/v3/kv/{method}", body)
 

@@ -15,17 +15,13 @@ PODS = [f"my-quorate-{number}" for number in range(3)]
 UPGRADE = f"helm upgrade my {CHART} --reuse-values"
 
 
-def follow(release: Release, commands: str) -> str:
-    return release.sh("".join(blocks(PAGE, "### Recipes for the chart")) + commands)
-
-
 def expect_members(release: Release, count: int, step: str) -> None:
     """Waits until that many pods are ready, are the cluster's voters, and have equal data."""
     release.sh(f"kubectl rollout status statefulset/{release.name} --timeout=10m")
 
     def agree() -> bool:
-        members = json.loads(follow(release, "ctl member list -w json"))["members"]
-        hashes = json.loads(follow(release, "ctl endpoint hashkv --cluster -w json"))
+        members = json.loads(release.follow("ctl member list -w json"))["members"]
+        hashes = json.loads(release.follow("ctl endpoint hashkv --cluster -w json"))
         voters = [member for member in members if not member.get("isLearner")]
         return len(voters) == len(hashes) == count and len({it["HashKV"]["hash"] for it in hashes}) == 1
 
@@ -47,8 +43,7 @@ def scale_an_earlier_release(on: Platform) -> None:
         release.await_log(PODS[1], f"etcdctl member add {PODS[1]} --learner")
         release.await_starts(PODS[1:])
         release.sh("kubectl get configmap my-quorate-founding")
-        definitions = "".join(blocks(PAGE, "### Recipes for the chart")).replace(".default.", ".earlier.")
-        release.sh(f"{definitions}add {PODS[1]}; add {PODS[2]}")
+        release.follow(f"add {PODS[1]}; add {PODS[2]}")
         expect_members(release, 3, "a release of 0.6.0, upgraded and scaled")
     release.remove()
 
@@ -69,7 +64,7 @@ def recover(release: Release, survivor: str, are_nodes_gone: bool = False) -> No
     commands = "".join(blocks(PAGE, "#### A lost majority"))
     if survivor != PODS[2]:
         commands = filled(commands, {survivor: "OTHER", PODS[2]: survivor, "OTHER": PODS[2]})
-    follow(release, commands)
+    release.follow(commands)
     expect_members(release, 3, f"a lost majority, from {survivor}")
 
 
@@ -100,16 +95,16 @@ def case(options: Namespace) -> None:
             grow, shrink = blocks(PAGE, "#### Changing the members")
             identities = f"kubectl get pod {' '.join(PODS)} -o jsonpath={{.items[*].metadata.uid}}"
             before = release.sh(identities)
-            follow(release, grow)
+            release.follow(grow)
             expect_members(release, 5, "grown")
-            follow(release, shrink)
+            release.follow(shrink)
             expect_members(release, 3, "shrunk")
             expect(release.sh(identities) == before, "the scaling has restarted a pod")
 
             release.lose_volumes([PODS[1]])
             release.await_log(PODS[1], "repaired this member from a peer")
             expect_members(release, 3, "a lost volume")
-            follow(release, blocks(PAGE, "#### Replacing a member")[0])
+            release.follow(blocks(PAGE, "#### Replacing a member")[0])
             expect_members(release, 3, "a replaced member")
             release.sh(f"{UPGRADE} --set extraEnvVars[0].name=ETCD_LOG_LEVEL,extraEnvVars[0].value=info")
             expect_members(release, 3, "an upgrade that overrides a variable")
@@ -118,14 +113,14 @@ def case(options: Namespace) -> None:
             recover(release, PODS[2])
 
             own = "export ETCDCTL_CACERT={0}/ca.crt ETCDCTL_CERT={0}/cert.pem ETCDCTL_KEY={0}/key.pem\n"
-            follow(release, own.format(release.certificates) + blocks(PAGE, "#### Fetching a snapshot")[0])
+            release.follow(own.format(release.certificates) + blocks(PAGE, "#### Fetching a snapshot")[0])
             say("a snapshot: " + release.sh("quorate utl snapshot status my.db").strip())
 
             release.expect_silence()
             release.await_log(PODS[0], "the cluster has been founded")
             say("with all volumes lost, nothing answers")
         release.sh(blocks(PAGE, "#### Founding anew")[0])
-        expect(not follow(release, "ctl get first"), "the new cluster has the old data")
+        expect(not release.follow("ctl get first"), "the new cluster has the old data")
         with release.observed():
             expect_members(release, 3, "founded anew")
             lose_both_workers(release)

@@ -7,7 +7,6 @@ from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import partial
 
-from manual import blocks
 from releases import CHART, Platform, Release, SecondStore, platform
 from system import Failure, expect, say
 
@@ -44,10 +43,9 @@ class Operator:
             return kind
         if kind == "add":
             url = f"https://{pods[-1]}.my-quorate-headless.{self.release.namespace}.svc.cluster.local:2380"
-            definitions = "".join(blocks("deploy/README.md", "### Recipes for the chart"))
             # It may be a member already, or there may be no quorum.
             with suppress(Failure):
-                self.release.sh(f"{definitions}ctl member add {pods[-1]} --learner --peer-urls={url}")
+                self.release.follow(f"ctl member add {pods[-1]} --learner --peer-urls={url}")
         elif kind == "delete":
             self.release.delete(pods)
         else:
