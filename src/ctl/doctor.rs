@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_health::doctor::{Checks, Problem, Report, Severity};
+use quorate_health::lock::Holding;
 use quorate_health::verdict::Verdict;
 
 use crate::failure::{Exit, Failure};
@@ -94,6 +95,7 @@ fn lines(report: &Report, globals: &Globals) -> Vec<String> {
         format!("{}: {}, {}", it.name, it.role, it.program.as_deref().unwrap_or("version unknown"))
     });
     section("Members:", members.collect());
+    section("Maintenance lock:", report.lock.iter().map(Holding::describe).collect());
     let way_back = report.way_back.iter().map(|way| &way.text);
     section("Notes:", way_back.chain(&report.notes).cloned().collect());
     let prefixes = report.largest_prefixes.iter().map(|it| {

@@ -7,6 +7,7 @@ use http::{HeaderValue, Method};
 use parking_lot::Mutex;
 use quorate_client::{Client, Connection, Dialer, Endpoint, Options, TlsError, v2};
 
+use crate::Id;
 use crate::traffic::Traffic;
 
 const CLIENTS_MAX: usize = 64;
@@ -98,6 +99,13 @@ impl Connections {
 
     fn metrics_page(&self, endpoint: &Endpoint) -> MetricsPage {
         MetricsPage::Http(self.http.with_endpoints(vec![endpoint.clone()]))
+    }
+
+    /// Returns the ID of the cluster whose member answers at a peer URL.
+    pub(crate) async fn cluster_at_peer_url(&self, url: Endpoint) -> Option<Id> {
+        let client = self.http.with_endpoints(vec![url]);
+        let reply = client.send(&v2::Request::new(Method::GET, "/members")).await.ok()?;
+        Id::parse(reply.headers.get("X-Etcd-Cluster-ID")?.to_str().ok()?)
     }
 
     /// Logs in at `voter` to get a token for learners, which do not accept logins. Returns `None`

@@ -12,9 +12,10 @@ use serde::Serialize;
 use crate::access::Access;
 use crate::connections::Server;
 use crate::error::{Code, Error};
+use crate::lock::{Holding, Lock};
 use crate::problems::{MIB, critical, of_limits, warning};
 pub use crate::problems::{Problem, Severity};
-use crate::roster::{Listed, Roster};
+use crate::roster::{Listed, Roster, in_time};
 use crate::trends::FSYNCS_MIN;
 use crate::verdict::{Claim, Health, Verdict, no_quorum};
 use crate::{Cluster, GivenEndpoint, Member, Silence, leader, refusals, settled};
@@ -47,6 +48,8 @@ pub struct Report {
     pub notes: Vec<String>,
     /// `None` if no member is known to run Quorate.
     pub way_back: Option<WayBack>,
+    /// The parts of the maintenance lock that are held.
+    pub lock: Vec<Holding>,
     pub largest_prefixes: Vec<Prefix>,
     pub unchecked: Vec<Unchecked>,
 }
@@ -116,6 +119,7 @@ pub(crate) async fn examine(mut access: Access, checks: Checks) -> Report {
     report.add_risks(&cluster);
     report.notes.extend(of_limits(&cluster).1);
     report.add_refusals(&access, &roster, &cluster).await;
+    report.add_lock(&access, &cluster).await;
     access.patience = checks.timeout;
     let mut unequal_hashes = None;
     if checks.hash {
@@ -187,8 +191,8 @@ impl Report {
     }
 
     fn add_endpoints(&mut self, cluster: &Cluster) {
-        for GivenEndpoint { address, member, answer } in &cluster.endpoints {
-            let name = member.map(|id| cluster.name_of(id)).unwrap_or_default();
+        for GivenEndpoint { address, member, answer, name, .. } in &cluster.endpoints {
+            let name = name.clone().or(member.map(|id| cluster.name_of(id))).unwrap_or_default();
             let answer = match answer {
                 Ok(view) => format!("{name} of cluster {}", view.cluster),
                 Err(Silence::Learner) => "a learner".to_owned(),
@@ -297,6 +301,18 @@ impl Report {
         let (problems, notes) = refusals::judge(found);
         self.problems.extend(problems);
         self.notes.extend(notes);
+    }
+
+    async fn add_lock(&mut self, access: &Access, cluster: &Cluster) {
+        let is_sound = |member: &Member| cluster.health.counts_on(member.id);
+        let sound = cluster.voters().filter(|voter| is_sound(voter) && cluster.leader.is_some());
+        let Some(server) = sound.filter_map(|voter| voter.server.as_ref()).next() else {
+            return self.skip("the maintenance lock", "no voter can read it");
+        };
+        match in_time(access, Lock::read(&server.client, cluster, is_sound)).await {
+            Ok(lock) => self.lock = lock.command.into_iter().chain(lock.reservations).collect(),
+            Err(error) => self.skip("the maintenance lock", error.message),
+        }
     }
 
     fn add_backup(&mut self, cluster: &Cluster) {

@@ -1,7 +1,7 @@
 //! A survey of a cluster: its members and their metrics, the health verdict, and its problems.
 //!
 //! `doctor`, the maintenance commands, the rehearsal and the console all use it.
-//! `survey.rs` makes all calls. `verdict/` and `problems.rs` are pure functions of its results.
+//! `survey/` makes all calls. `verdict/` and `problems.rs` are pure functions of its results.
 
 #![forbid(unsafe_code)]
 
@@ -13,8 +13,10 @@ mod exposition;
 mod id;
 pub mod leader;
 pub mod limits;
+pub mod lock;
 mod metrics;
 mod problems;
+mod process;
 mod refusals;
 mod roster;
 mod survey;
@@ -26,6 +28,7 @@ mod trends;
 pub mod verdict;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use quorate_client::Endpoint;
 use serde::Serialize;
@@ -36,10 +39,15 @@ pub use self::error::{Code, Error};
 pub use self::id::Id;
 pub use self::metrics::Metrics;
 use self::problems::Problem;
+pub use self::process::Process;
+use self::process::Sameness;
 pub use self::roster::Roster;
-pub use self::survey::{overview, settled};
+pub use self::survey::{Answering, overview, settled};
 pub use self::target::{NoSurvey, Target, user_of_jwt};
 use self::verdict::Health;
+
+/// etcd's default. It does not report its setting, and neither do releases up to 0.6.0.
+const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 pub struct Cluster {
@@ -82,6 +90,10 @@ struct GivenEndpoint {
     /// address.
     member: Option<Id>,
     answer: Result<View, Silence>,
+    /// The name under which it lists itself. Servers that share an ID may differ in that.
+    name: Option<String>,
+    /// `None` unless its member was examined at another address.
+    sameness: Option<Sameness>,
 }
 
 /// Why an endpoint did not identify itself.
@@ -120,6 +132,14 @@ pub struct Member {
     /// The view of the server at this member's address, even if that server is another member.
     #[serde(skip)]
     view: Option<View>,
+    #[serde(skip)]
+    server: Option<Server>,
+    /// The longest time that it took to answer a call that needs no other member.
+    #[serde(skip)]
+    slowest: Duration,
+    /// Whether its stored peer URL was dialled, and has answered for this cluster.
+    #[serde(skip)]
+    is_at_peer_url: bool,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Serialize)]
@@ -155,6 +175,12 @@ struct Status {
     revision_within: (u64, u64),
     #[serde(skip)]
     progress: Progress,
+    /// Its raft index, if that has stayed below another member's after a linearizable call.
+    #[serde(skip)]
+    stays_at: Option<u64>,
+    /// The peer URLs in its own member list.
+    #[serde(skip)]
+    peer_urls: Option<BTreeSet<String>>,
 }
 
 /// Whether a member has applied everything that was committed when it was queried.
@@ -229,6 +255,25 @@ impl Cluster {
         by_receiver.into_iter().map(describe).collect()
     }
 
+    /// Returns each name that several members have, with their IDs.
+    pub fn shared_names(&self) -> Vec<(&str, String)> {
+        let namesakes = self.members.chunk_by(|a, b| a.name == b.name);
+        let shared = namesakes.filter(|all| all.len() > 1 && !all[0].name.is_empty());
+        let ids =
+            |all: &[Member]| Vec::from_iter(all.iter().map(|it| it.id.to_string())).join(", ");
+        shared.map(|all| (all[0].name.as_str(), ids(all))).collect()
+    }
+
+    /// Returns the shortest election timeout that a member reports.
+    fn election_timeout(&self) -> Option<Duration> {
+        self.inside().filter_map(|(member, _)| member.metrics.as_ref()?.signs.election).min()
+    }
+
+    fn slow_members(&self) -> impl Iterator<Item = &Member> {
+        let limit = self.election_timeout().unwrap_or(ELECTION_TIMEOUT);
+        self.inside().map(|(member, _)| member).filter(move |member| member.slowest > limit)
+    }
+
     pub fn voters(&self) -> impl Iterator<Item = &Member> {
         self.members.iter().filter(|member| !member.learner)
     }
@@ -280,6 +325,15 @@ impl Member {
     /// Whether it runs with `--hold-cluster-version`.
     pub fn holds_version(&self) -> bool {
         self.metrics.as_ref().is_some_and(|metrics| metrics.signs.holds_version)
+    }
+
+    pub fn process(&self) -> Process {
+        Process::of(self.metrics.as_ref())
+    }
+
+    /// Returns `None` if the member does not report them.
+    fn configured_peer_urls(&self) -> Option<&[String]> {
+        Some(&self.metrics.as_ref()?.signs.configured_peer_urls[..]).filter(|it| !it.is_empty())
     }
 
     /// Returns the start time of the member's process, in Unix seconds.

@@ -2,6 +2,7 @@
 //! exposed to the user.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
 
 use serde::Serialize;
 
@@ -66,6 +67,12 @@ pub struct Metrics {
 #[derive(Default)]
 pub(super) struct Signs {
     pub member: Option<Id>,
+    pub identity: Identity,
+    pub configured_peer_urls: Vec<String>,
+    /// Whether it has started as the only member, although its `--initial-cluster` names others.
+    pub started_alone: bool,
+    /// The election timeout.
+    pub election: Option<Duration>,
     /// The peers that the member is connected to.
     pub connected: Vec<Id>,
     pub traffic: Option<traffic::Sample>,
@@ -114,6 +121,28 @@ pub(super) struct Signs {
     pub has_backup_rival: bool,
     pub limits: Limits,
     pub transfers: Vec<Transfer>,
+}
+
+/// The random IDs of processes. etcd and releases up to 0.6.0 have none, and report none.
+#[derive(Default)]
+pub(super) struct Identity {
+    pub own: Option<Id>,
+    /// The processes that act as each connected peer.
+    pub peers: BTreeMap<Id, Vec<Option<Id>>>,
+}
+
+impl Identity {
+    fn read(page: &Page<'_>) -> Self {
+        let mut peers = BTreeMap::<_, Vec<_>>::new();
+        for sample in page.named("quorate_peer_process_info") {
+            let id = |label| Id::parse(sample.label(label)?);
+            if let Some((peer, process)) = id("peer").zip(id("process")) {
+                peers.entry(peer).or_default().push(Id::some(process.0));
+            }
+        }
+        let own = page.named("quorate_process_info").first();
+        Identity { own: own.and_then(|it| Id::parse(it.label("process")?)), peers }
+    }
 }
 
 /// A snapshot that a member sends or receives.
@@ -379,6 +408,13 @@ impl Metrics {
             }),
             signs: Signs {
                 member: labels("etcd_server_id", "server_id").find_map(Id::parse),
+                identity: Identity::read(&page),
+                configured_peer_urls: labels("quorate_configured_peer_url_info", "url")
+                    .map(str::to_owned)
+                    .collect(),
+                started_alone: is_set("quorate_started_without_listed_peers"),
+                election: positive("quorate_election_timeout_seconds")
+                    .and_then(|seconds| Duration::try_from_secs_f64(seconds).ok()),
                 connected: labels("etcd_network_active_peers", "Remote")
                     .filter_map(Id::parse)
                     .collect(),

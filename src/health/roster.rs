@@ -1,5 +1,7 @@
 //! The members of the cluster, and how the user reaches each of them.
 
+use std::time::{Duration, Instant};
+
 use futures_util::FutureExt;
 use futures_util::future::{join_all, select_ok};
 use http::HeaderValue;
@@ -30,6 +32,8 @@ pub struct Listed {
     /// The member's advertised URLs, if `servers` is a user-supplied endpoint, which may be a load
     /// balancer.
     pub(super) fallback: Vec<Server>,
+    /// How long it took to list the members, if it is at one of the user's endpoints.
+    pub(super) took: Duration,
 }
 
 /// Runs a call with the user's timeout.
@@ -56,9 +60,15 @@ struct Answer {
     header: ResponseHeader,
     /// The member list, or the error with which a learner refused to return it.
     members: Result<Vec<pb::Member>, Error>,
+    took: Duration,
 }
 
 impl Answer {
+    fn own_name(&self) -> Option<String> {
+        let own = self.members.as_ref().ok()?.iter().find(|it| it.id == self.header.member_id);
+        own.map(|member| member.name.clone())
+    }
+
     fn view(&self) -> View {
         view_of(self.header, self.members.as_deref().ok())
     }
@@ -67,18 +77,20 @@ impl Answer {
 async fn identify(access: &Access, server: &Server) -> Result<Answer, Error> {
     // The request is not linearizable, so it works without a quorum.
     let request = pb::MemberListRequest::default();
+    let asked = Instant::now();
     match in_time(access, server.client.call(methods::MEMBER_LIST, &request)).await {
         // The gRPC proxies of etcd and Quorate list themselves, without IDs.
         Ok(list) if !list.members.is_empty() && list.members.iter().all(|it| it.id == 0) => {
             Err(Error::proxy(endpoint_of(server)))
         }
         Ok(list) => {
-            Ok(Answer { header: list.header.unwrap_or_default(), members: Ok(list.members) })
+            let header = list.header.unwrap_or_default();
+            Ok(Answer { header, members: Ok(list.members), took: asked.elapsed() })
         }
         Err(error) if error.is_from_learner() => {
             let call = server.client.call(methods::STATUS, &pb::StatusRequest {});
             let header = in_time(access, call).await?.header.unwrap_or_default();
-            Ok(Answer { header, members: Err(error) })
+            Ok(Answer { header, members: Err(error), took: asked.elapsed() })
         }
         Err(error) => Err(error),
     }
@@ -130,7 +142,8 @@ impl Asked<'_> {
             },
             (None, Err(error)) => (Err(error), Vec::new()),
         };
-        Listed { member: member.clone(), servers, fallback }
+        let took = own.and_then(|(_, answer)| Some(answer.as_ref().ok()?.took)).unwrap_or_default();
+        Listed { member: member.clone(), servers, fallback, took }
     }
 
     /// Returns the earlier error if the only server in `servers` was unreachable, to avoid waiting
@@ -149,6 +162,7 @@ impl Asked<'_> {
                     .is_ok_and(|at| at.origin().authority() == origin.authority())
             };
             let advertiser = members.iter().find(|member| member.client_ur_ls.iter().any(is_here));
+            let name = answer.as_ref().ok().and_then(Answer::own_name);
             let (member, answer) = match answer {
                 Ok(answer) => (Some(answer.header.member_id), Ok(answer.view())),
                 Err(error) if error.is_from_learner() => {
@@ -162,6 +176,8 @@ impl Asked<'_> {
                 address: endpoint_of(server).to_string(),
                 member: member.map(Id),
                 answer,
+                name,
+                sameness: None,
             }
         };
         self.answers.iter().map(given).collect()

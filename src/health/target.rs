@@ -9,7 +9,9 @@ use quorate_client::{Endpoint, Options, TlsError};
 use serde_json::Value;
 
 use crate::error::{Code, Error};
-use crate::{Access, Cluster, Connections, Mode, Peers, doctor, leader, limits, settled};
+use crate::{
+    Access, Answering, Cluster, Connections, Mode, Peers, doctor, leader, limits, settled, survey,
+};
 
 /// The cluster that the command's flags name.
 pub struct Target {
@@ -74,6 +76,25 @@ impl Target {
     pub async fn survey(&self, patience: Duration, grace: Duration) -> Result<Cluster, NoSurvey> {
         let found = settled(&Access { patience, ..self.access(None) }, grace).await;
         found.map(|(_, cluster)| cluster).map_err(no_survey)
+    }
+
+    /// Surveys all members once, after `pause`. The answers of `earlier` are timed from now on.
+    ///
+    /// # Errors
+    /// If no endpoint lists the members.
+    pub async fn survey_after(
+        &self,
+        earlier: &Answering,
+        pause: Duration,
+        patience: Duration,
+    ) -> Result<Cluster, NoSurvey> {
+        let found = survey::after(&Access { patience, ..self.access(None) }, earlier, pause).await;
+        found.map(|(_, cluster)| cluster).map_err(no_survey)
+    }
+
+    /// Returns the user's name, if it is known.
+    pub fn user(&self) -> Option<&str> {
+        self.user.as_deref()
     }
 
     /// Sends `request` to every member. `listing` is the timeout for listing the members, and

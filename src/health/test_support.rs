@@ -13,8 +13,12 @@ pub fn sound(size: u64, metrics: &str) -> Cluster {
     let page = |id| {
         let mut page =
             "quorate_db_live_bytes 0\nquorate_build_info{version=\"0.5.0\"} 1\n".to_owned();
+        page += &format!("quorate_process_info{{process=\"a{id}\"}} 1\n");
+        page += &format!("quorate_configured_peer_url_info{{url=\"https://m{id}:2380\"}} 1\n");
         for peer in (1..=size).filter(|peer| *peer != id) {
             page += &format!("etcd_network_active_peers{{Remote=\"{peer}\"}} 1\n");
+            page +=
+                &format!("quorate_peer_process_info{{peer=\"{peer}\",process=\"a{peer}\"}} 1\n");
             page += &format!("quorate_peer_reconnectable{{To=\"{peer}\"}} 1\n");
         }
         page + if id == 1 { metrics } else { "" }
@@ -41,6 +45,9 @@ pub fn sound(size: u64, metrics: &str) -> Cluster {
         metrics: Some(Metrics::read(&page(id))),
         endpoint: None,
         view: None,
+        server: None,
+        slowest: Default::default(),
+        is_at_peer_url: false,
     };
     let mut cluster = Cluster {
         id: Id(9),

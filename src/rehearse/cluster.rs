@@ -8,10 +8,11 @@ use crate::report::{Stop, failed, not_made};
 pub fn check(cluster: &Cluster) -> Result<String, Stop> {
     let doubts = |wanted| {
         let doubts = cluster.health.doubts().filter(|(proof, _)| proof.verdict == wanted);
-        // etcd never reports on its certificates, so that claim is always unknown. The Settings
-        // step tests this member's TLS handshakes instead.
+        // etcd cannot prove these claims. The Settings step tests this member's TLS handshakes.
+        let is_beyond_etcd =
+            |claim| matches!(claim, Claim::Certificates | Claim::Identity | Claim::Settings);
         let doubts =
-            doubts.filter(|(it, _)| (it.claim, wanted) != (Claim::Certificates, Verdict::Unknown));
+            doubts.filter(|(it, _)| wanted == Verdict::Refuted || !is_beyond_etcd(it.claim));
         Vec::from_iter(doubts.map(|(_, text)| text))
     };
     let (refuted, unknown) = (doubts(Verdict::Refuted), doubts(Verdict::Unknown));

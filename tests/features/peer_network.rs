@@ -224,6 +224,7 @@ impl Node {
         let links = Dependencies {
             cluster_id: members.cluster_id,
             local: id,
+            process: Default::default(),
             own_urls: vec![Url::parse(&url).unwrap()],
             dialer: Dialer::clear(TIMEOUT),
             announcement: Announcement {

@@ -1,19 +1,16 @@
 //! `ok-to-stop`, `member roll` and `member replace`. They use only etcd's RPCs and metrics, and
 //! share one health check: [`quorate_health::verdict::Window`].
 //!
-//! Their lock has two parts: `exclusion.rs` while a command runs, and `reservation.rs` from a yes
-//! until the member is back.
+//! They also share one lock: [`quorate_health::lock`].
 
-mod exclusion;
-mod leases;
 mod limits;
+mod lock;
 mod observer;
 pub mod ok_to_stop;
 pub mod replace;
-mod reservation;
 pub mod roll;
 
-use quorate_client::{ClientError, Endpoint, ServerError, methods};
+use quorate_client::{Endpoint, ServerError, methods};
 use quorate_health::{Cluster, Id, Member};
 use quorate_proto::etcdserverpb as pb;
 
@@ -23,11 +20,6 @@ use crate::program::print_lines;
 
 /// The variable in which a roll tells its command whose turn it is.
 const MEMBER_ID: &str = "QUORATE_MEMBER_ID";
-
-/// Says that the lock cannot be `done`, such as read.
-fn trouble(done: &str, failed: &ClientError) -> String {
-    format!("the lock cannot be {done}: {}", failed.error.message())
-}
 
 fn refusal(message: impl Into<String>) -> Failure {
     Failure::new(Exit::Error, message)

@@ -7,9 +7,9 @@ use clap::Args;
 use quorate_client::Client;
 use quorate_health::doctor::GRACE;
 use quorate_health::verdict::{Answer, Claim, Goal, Verdict, Window};
-use quorate_health::{Cluster, Id, Member, State};
+use quorate_health::{Answering, Cluster, Id, Member, State};
 use quorate_health::{NoSurvey, Target};
-use tokio::time::{Instant, sleep, sleep_until};
+use tokio::time::{Instant, sleep};
 
 use super::refusal;
 use crate::failure::{Exit, Failure};
@@ -44,6 +44,10 @@ pub struct Observer {
     pub patience: Duration,
     window: Window,
     began: Instant,
+    /// When the next survey is due, since `began`.
+    due: Duration,
+    /// The voters whose answers are timed until then.
+    answering: Answering,
     warned: BTreeSet<String>,
     last_printed: (Instant, String),
     /// The members that every survey has to list, with their names.
@@ -83,6 +87,8 @@ impl Observer {
             patience: globals.command_timeout,
             window: Window::new(args.stable_for),
             began: Instant::now(),
+            due: Duration::ZERO,
+            answering: Answering::default(),
             warned: BTreeSet::new(),
             last_printed: (Instant::now(), String::new()),
             pinned: None,
@@ -139,7 +145,8 @@ impl Observer {
         (self.stable_for / 4).clamp(PERIOD_MIN, PERIOD_MAX)
     }
 
-    fn tell_of_wait(&mut self, reasons: &[String]) {
+    /// Says why the command waits, unless it has just done so.
+    pub fn tell_of_wait(&mut self, reasons: &[String]) {
         let text = printable(&reasons.join("; "));
         if self.last_printed.0.elapsed() >= TELL_EVERY && self.last_printed.1 != text {
             tell(format_args!("waiting: {text}"));
@@ -147,16 +154,16 @@ impl Observer {
         }
     }
 
-    /// Waits until the next survey is due, for `reasons` that no survey shows.
-    pub async fn pause(&mut self, reasons: &[String]) {
-        self.tell_of_wait(reasons);
-        sleep(self.period()).await;
+    /// Returns what was found within the window against members that have passed the last survey.
+    pub fn lapses(&self) -> Vec<String> {
+        self.window.lapses().iter().map(|reason| printable(reason)).collect()
     }
 
     /// Restarts the stability window. Called when the cluster is changed, which invalidates earlier
     /// surveys.
     pub fn start_over(&mut self) {
         self.window = Window::new(self.stable_for);
+        (self.due, self.answering) = (Duration::ZERO, Answering::default());
         self.last_printed = (Instant::now(), String::new());
     }
 
@@ -168,10 +175,14 @@ impl Observer {
         limit: Duration,
         check: impl Fn(&Cluster) -> Result<(), String>,
     ) -> Result<Cluster, Unmet> {
-        let mut now = self.began.elapsed();
-        let deadline = now.saturating_add(limit);
+        let mut deadline = None;
         loop {
-            let found = self.target.survey(self.patience, Duration::ZERO).await;
+            let pause = self.due.saturating_sub(self.began.elapsed());
+            let now = self.began.elapsed() + pause;
+            let deadline = *deadline.get_or_insert(now.saturating_add(limit));
+            let found = self.target.survey_after(&self.answering, pause, self.patience).await;
+            self.due = now + self.period();
+            self.answering = found.as_ref().map(Answering::of).unwrap_or_default();
             found.iter().try_for_each(|cluster| self.check_members(cluster))?;
             let found = found.map_err(|error| error.message).and_then(|it| check(&it).map(|()| it));
             match &found {
@@ -182,7 +193,7 @@ impl Observer {
                 (Answer::Yes, Ok(cluster)) => return Ok(cluster),
                 (Answer::NotYet { since }, _) if since > deadline => {
                     let reason = "the leader has changed, or a member was not sound all the time";
-                    return Err(Unmet::late(vec![reason.to_owned()]));
+                    return Err(Unmet::late([vec![reason.to_owned()], self.lapses()].concat()));
                 }
                 (Answer::No(reasons), _) if now >= deadline => {
                     return Err(Unmet::late(reasons.iter().map(|it| printable(it)).collect()));
@@ -194,8 +205,6 @@ impl Observer {
                 }
                 _ => {}
             }
-            sleep_until(self.began + now + self.period()).await;
-            now = self.began.elapsed();
         }
     }
 

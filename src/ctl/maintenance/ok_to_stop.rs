@@ -4,23 +4,21 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::{ClientError, ServerError};
+use quorate_client::ServerError;
+use quorate_health::lock::{Holder, Holding, Lock, NotHeld, OK_TO_STOP, leases};
 use quorate_health::verdict::Goal;
 use quorate_health::{Cluster, Id};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::exclusion::Exclusion;
+use super::lock::{self, trouble};
 use super::observer::{Observer, ObserverArgs};
-use super::reservation::{Holder, Reservation};
-use super::{MEMBER_ID, find, leases, say, trouble};
+use super::{MEMBER_ID, check_root, find, say};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{line, tell};
-use crate::program::wants_json;
+use crate::program::{printable, wants_json};
 use crate::values::{GoDuration, duration};
-
-const TAKEN: &str = "a roll, a replace or another ok-to-stop is running, and holds the lock";
 
 #[derive(Args, Debug)]
 pub struct OkToStopArgs {
@@ -46,7 +44,8 @@ struct Question {
 struct Yes {
     cluster: Cluster,
     /// Empty unless this command has taken the lock.
-    reservations: Vec<Reservation>,
+    reservations: Vec<Holding>,
+    warnings: Vec<String>,
 }
 
 /// A yes, or the reasons against it.
@@ -69,17 +68,24 @@ pub async fn run(args: OkToStopArgs, globals: &Globals) -> Result<(), Failure> {
     let (observer, began) = (Observer::new(args.observer, globals)?, Instant::now());
     let cluster = observer.survey(args.wait).await?;
     let named = words.iter().map(|word| find(&cluster, word)).collect::<Result<Vec<_>, _>>()?;
-    let stable_for = GoDuration::from(observer.stable_for);
-    if console::user_attended_stderr() {
-        tell(format_args!("Watching the members for {stable_for}."));
+    if lock.is_some() {
+        check_root(&observer, &cluster).await?;
     }
-    let members = named.iter().map(|member| member.id).collect();
-    let answer = Question { observer, members, lock }.answer(began, args.wait).await;
+    let stable_for = GoDuration::from(observer.stable_for);
+    let members = Vec::from_iter(named.iter().map(|member| member.id));
+    let answer = if let Some(reason) = too_few_voters(&cluster, &members) {
+        Err(vec![reason])
+    } else {
+        if console::user_attended_stderr() {
+            tell(format_args!("Watching the members for {stable_for}."));
+        }
+        Question { observer, members, lock }.answer(began, args.wait).await
+    };
 
     let names = Vec::from_iter(named.iter().map(|member| member.called()));
     let (reasons, warnings, reservations) = match &answer {
-        Ok(yes) => (&[][..], Observer::doubts(&yes.cluster), &yes.reservations[..]),
-        Err(reasons) => (&reasons[..], Vec::new(), &[][..]),
+        Ok(yes) => (&[][..], &yes.warnings[..], &yes.reservations[..]),
+        Err(reasons) => (&reasons[..], &[][..], &[][..]),
     };
     if is_json {
         let leases = Vec::from_iter(reservations.iter().map(|it| format!("{:016x}", it.lease())));
@@ -102,17 +108,31 @@ pub async fn run(args: OkToStopArgs, globals: &Globals) -> Result<(), Failure> {
     if answer.is_ok() { Ok(()) } else { Err(Failure::silent(Exit::Error as u8)) }
 }
 
+/// Returns the reason for a no that no wait can change.
+fn too_few_voters(cluster: &Cluster, named: &[Id]) -> Option<String> {
+    let (voters, quorum) = (cluster.voters().count(), cluster.quorum());
+    let left = cluster.voters().filter(|voter| !named.contains(&voter.id)).count();
+    (left < quorum).then(|| {
+        format!(
+            "the quorum is {quorum} of {voters} voters, and only {left} would be left, so the \
+             cluster stops too. Add voters first, or plan for the downtime"
+        )
+    })
+}
+
 impl Yes {
     fn describe_lock(&self, time: Duration) -> Result<(), Failure> {
         let time = GoDuration::from(time);
         for reservation in &self.reservations {
-            let Some(member) = self.cluster.member(reservation.member) else { continue };
+            let Some(member) = reservation.member_id.and_then(|id| self.cluster.member(id)) else {
+                continue;
+            };
             let name = member.called();
             let end = match member.start_time() {
                 Some(_) => format!("when {name} has restarted and is sound, or after {time}"),
                 None => format!("only after {time}, because no restart of {name} could be seen"),
             };
-            say(format!("The lock ends {end}; {}.", reservation.way_out(&name)))?;
+            say(format!("The lock ends {end}; {}.", reservation.way_out()))?;
         }
         Ok(())
     }
@@ -126,7 +146,7 @@ impl Question {
                 self.check_lock(cluster).await
             };
             match attempt.await {
-                Err(reasons) if began.elapsed() < wait => self.observer.pause(&reasons).await,
+                Err(reasons) if began.elapsed() < wait => self.observer.tell_of_wait(&reasons),
                 answer => return answer,
             }
         }
@@ -136,88 +156,91 @@ impl Question {
         let goal = Goal::QuorumWithout(self.members.clone());
         let found = self.observer.wait(&goal, limit, |_| Ok(())).await;
         let cluster = found.map_err(|unmet| unmet.reasons)?;
-        let doubts = Observer::doubts(&cluster);
+        let doubts = self.doubts(&cluster);
         if self.observer.is_strict() && !doubts.is_empty() { Err(doubts) } else { Ok(cluster) }
+    }
+
+    fn doubts(&self, cluster: &Cluster) -> Vec<String> {
+        [Observer::doubts(cluster), self.observer.lapses()].concat()
+    }
+
+    fn yes(&self, cluster: Cluster, reservations: Vec<Holding>) -> Yes {
+        Yes { warnings: self.doubts(&cluster), cluster, reservations }
+    }
+
+    async fn read_lock(&self, cluster: &Cluster) -> Result<Lock, Vec<String>> {
+        lock::read(&self.observer, cluster).await.map_err(|failed| vec![trouble("read", &failed)])
     }
 
     /// Checks that the lock is free, and takes it if that was asked for.
     async fn check_lock(&mut self, cluster: Cluster) -> Answer {
-        let client = self.observer.client(&cluster);
-        let unread = |failed| vec![trouble("read", &failed)];
-        // The exclusion is read first, because its holder leaves a reservation before it ends.
-        if Exclusion::is_taken(&client).await.map_err(unread)? {
-            return match self.turn_of_roll() {
-                Some(own) if leases::remaining(&client, own).await.map_err(unread)?.is_some() => {
-                    Ok(Yes { cluster, reservations: Vec::new() })
-                }
-                _ => Err(vec![TAKEN.to_owned()]),
-            };
+        let lock = self.read_lock(&cluster).await?;
+        if self.is_turn_of_roll(&lock) {
+            return Ok(self.yes(cluster, Vec::new()));
         }
-        let mut exclusion = Exclusion::default();
-        self.check_reservations(&exclusion, &cluster).await?;
-        let Some(time) = self.lock else { return Ok(Yes { cluster, reservations: Vec::new() }) };
-        exclusion.take(client).await.map_err(untaken)?;
-        let answer = self.reserve(&exclusion, time).await;
-        exclusion.release().await;
+        check_free(lock.command.iter().chain(&lock.reservations))?;
+        let Some(time) = self.lock else { return Ok(self.yes(cluster, Vec::new())) };
+        let client = self.observer.client(&cluster);
+        let holder = match Holder::take(&self.observer.target, &client, &cluster, OK_TO_STOP).await
+        {
+            Ok(holder) => holder,
+            Err(NotHeld::Lost) => {
+                let lock = self.read_lock(&cluster).await?;
+                check_free(lock.command.iter().chain(&lock.reservations))?;
+                return Err(vec!["another command has just held the lock; ask again".to_owned()]);
+            }
+            Err(failed) => return Err(untaken(failed)),
+        };
+        let answer = self.reserve(&holder, time).await;
+        holder.release(&client).await;
         answer
     }
 
-    /// If a roll runs this command for the very member that it names, returns the lease with which
-    /// that roll has reserved the member.
-    fn turn_of_roll(&self) -> Option<i64> {
-        let member = Id::parse(&std::env::var(MEMBER_ID).ok()?)?;
-        let is_named = self.members.iter().all(|named| *named == member);
-        is_named.then(|| Reservation { holder: Holder::Roll, member }.lease())
+    /// Whether a roll runs this command for the very member that it names.
+    fn is_turn_of_roll(&self, lock: &Lock) -> bool {
+        let member = std::env::var(MEMBER_ID).ok().and_then(|id| Id::parse(&id));
+        member.is_some_and(|member| {
+            lock.command.is_some()
+                && self.members.iter().all(|named| *named == member)
+                && lock.reservations.iter().any(|it| it.is_of_roll_at(member))
+        })
     }
 
-    async fn check_reservations(
-        &self,
-        exclusion: &Exclusion,
-        cluster: &Cluster,
-    ) -> Result<(), Vec<String>> {
-        let obstacles = exclusion.obstacles(&self.observer, cluster, |_| false).await;
-        if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
-    }
-
-    async fn reserve(&mut self, exclusion: &Exclusion, time: Duration) -> Answer {
+    async fn reserve(&mut self, holder: &Holder, time: Duration) -> Answer {
         // Another command may have had its yes since the last survey.
         let cluster = self.wait_for_quorum(Duration::ZERO).await?;
-        self.check_reservations(exclusion, &cluster).await?;
-        let client = self.observer.client(&cluster);
-        let members = || cluster.members.iter().filter(|it| self.members.contains(&it.id));
-        let of = |member| Reservation { holder: Holder::Operator, member };
-        let made = async {
-            for member in members() {
-                if !exclusion.is_held() {
-                    break;
+        let (lock, client) = (self.read_lock(&cluster).await?, self.observer.client(&cluster));
+        holder.tidy(&client, &lock).await.map_err(untaken)?;
+        check_free(lock.reservations.iter())?;
+        let mut made = Vec::<Holding>::new();
+        for member in cluster.members.iter().filter(|it| self.members.contains(&it.id)) {
+            match holder.reserve(&client, member, time).await {
+                Ok(reservation) => made.push(reservation),
+                Err(not_held) => {
+                    for reservation in made {
+                        leases::revoke(&client, reservation.lease()).await.ok();
+                    }
+                    return Err(untaken(not_held));
                 }
-                of(member.id).make(&client, member, time).await.map_err(untaken)?;
             }
-            match exclusion.is_held() {
-                true => Ok(()),
-                false => Err(vec!["the lock has expired while it was being taken".to_owned()]),
-            }
-        };
-        if let Err(reasons) = made.await {
-            // Without the exclusion, a reservation may already be that of another command.
-            for member in members().filter(|_| exclusion.is_held()) {
-                of(member.id).end(&client, member).await;
-            }
-            return Err(reasons);
         }
-        let reservations = members().map(|member| of(member.id)).collect();
-        Ok(Yes { cluster, reservations })
+        Ok(self.yes(cluster, made))
     }
 }
 
-fn untaken(failed: ClientError) -> Vec<String> {
-    vec![if failed.error.is(ServerError::LeaseExists) {
-        TAKEN.to_owned()
-    } else if failed.error.is(ServerError::NoSpace) {
-        "NOSPACE refuses the lease that is the lock. Free space first, or ask without --lock, and \
-         see to it that nobody else stops a member"
-            .to_owned()
-    } else {
-        trouble("taken", &failed)
+fn check_free<'a>(held: impl Iterator<Item = &'a Holding>) -> Result<(), Vec<String>> {
+    let reasons = Vec::from_iter(held.map(|holding| printable(&holding.describe())));
+    if reasons.is_empty() { Ok(()) } else { Err(reasons) }
+}
+
+fn untaken(not_held: NotHeld) -> Vec<String> {
+    vec![match not_held {
+        NotHeld::Lost => "the lock was revoked, or has expired, while it was taken".to_owned(),
+        NotHeld::Failed(failed) if failed.error.is(ServerError::NoSpace) => {
+            "NOSPACE refuses the lease that is the lock. Free space first, or ask without --lock, \
+             and see to it that nobody else stops a member"
+                .to_owned()
+        }
+        NotHeld::Failed(failed) => trouble("taken", &failed),
     }]
 }

@@ -5,16 +5,16 @@ use std::time::Duration;
 
 use clap::Args;
 use quorate_client::{ClientError, ServerError, methods};
+use quorate_health::lock::{Holding, REPLACE, leases};
 use quorate_health::verdict::Goal;
 use quorate_health::{Cluster, Id, Member, State};
 use quorate_proto::etcdserverpb as pb;
 use tokio::time::{Instant, timeout};
 
-use super::exclusion::Exclusion;
+use super::lock::CommandLock;
 use super::observer::{Observer, ObserverArgs};
-use super::reservation::Reservation;
 use super::{
-    check_root, keeps_version, leases, limits, lookup, move_leader, older_version, refusal, say,
+    check_root, keeps_version, limits, lookup, move_leader, older_version, refusal, say,
     unknown_member, voter_endpoints,
 };
 use crate::failure::Failure;
@@ -215,7 +215,7 @@ struct Replace<'a> {
     plan: Plan<'a>,
     wait: Duration,
     observer: Observer,
-    exclusion: Exclusion,
+    lock: CommandLock,
 }
 
 pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
@@ -239,14 +239,14 @@ pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
     if plan.old.is_none() {
         say(format!("{old} is no member any more."))?;
     }
-    let mut replace = Replace { plan, wait: args.wait, observer, exclusion: Exclusion::default() };
+    let mut replace = Replace { plan, wait: args.wait, observer, lock: CommandLock::new(REPLACE) };
     let again = "the same command goes on from here";
     let done = tokio::select! {
         biased;
         signal = interrupted() => Err(signal?.failure()),
         done = replace.all(cluster) => done,
     };
-    replace.exclusion.release().await;
+    replace.lock.release().await;
     done.map_err(|failure| if failure.hint.is_none() { failure.hint(again) } else { failure })?;
     say(format!(
         "Done: {new_name} has replaced {old}. Update the endpoints of your clients, and never start \
@@ -264,10 +264,10 @@ fn is_passing(failed: &ClientError) -> bool {
 impl Replace<'_> {
     async fn all(&mut self, mut cluster: Cluster) -> Result<(), Failure> {
         let (mut announced, mut failing_since, mut blocked_since) = (None, None, None);
-        self.exclusion.hold(&mut self.observer, &cluster).await?;
+        self.lock.take(&mut self.observer, &cluster).await?;
         self.note_beginning(&cluster).await?;
         loop {
-            self.exclusion.hold(&mut self.observer, &cluster).await?;
+            self.lock.take(&mut self.observer, &cluster).await?;
             let (step, excused) = self.plan.next(&cluster)?;
             if announced.replace(step) != Some(step) {
                 self.announce(step, &cluster)?;
@@ -275,26 +275,32 @@ impl Replace<'_> {
             cluster = self.wait_for(step, excused).await?;
             // The next step can change during the wait: a learner with `--auto-promote` promotes
             // itself.
-            if self.plan.next(&cluster)?.0 != step || self.exclusion.has_lapsed() {
+            if self.plan.next(&cluster)?.0 != step {
                 continue;
             }
             let is_last =
                 step == Step::Finish || matches!(step, Step::Remove(_)) && !self.plan.is_gone;
             if let Some(new) = self.plan.new_member(&cluster).filter(|_| is_last) {
+                // Limits stop no member, so only the loss of the lock holds them back.
+                self.lock.of_others(&self.observer, &cluster).await?.ok();
                 limits::pass_on(&mut self.observer, new).await?;
             }
             if step == Step::Finish {
                 return Ok(());
             }
             // A member that is lost for good never ends its reservation.
-            let is_of_lost =
-                |it: Reservation| self.plan.is_gone && Some(it.member) == self.plan.old;
-            let obstacles = self.exclusion.obstacles(&self.observer, &cluster, is_of_lost).await;
+            let counts = |it: &&Holding| {
+                !(self.plan.is_gone && it.member_id.is_some() && it.member_id == self.plan.old)
+            };
+            let obstacles = match self.lock.of_others(&self.observer, &cluster).await? {
+                Ok(held) => Vec::from_iter(held.iter().filter(counts).map(Holding::describe)),
+                Err(trouble) => vec![trouble],
+            };
             if !obstacles.is_empty() {
                 if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
                     return Err(refusal(printable(&obstacles.join("; "))));
                 }
-                self.observer.pause(&obstacles).await;
+                self.observer.tell_of_wait(&obstacles);
                 continue;
             }
             blocked_since = None;
@@ -329,7 +335,7 @@ impl Replace<'_> {
                  may have to finish it by hand"
                     .to_owned(),
             ),
-            granted => Ok(granted?),
+            granted => Ok(granted.map(drop)?),
         }
     }
 

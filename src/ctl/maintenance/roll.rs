@@ -5,15 +5,14 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Args;
-use quorate_client::ServerError;
+use quorate_health::lock::{Holding, ROLL, leases};
 use quorate_health::verdict::Goal;
 use quorate_health::{Cluster, Id, Member, State};
 use tokio::time::{Instant, timeout};
 
-use super::exclusion::Exclusion;
+use super::lock::CommandLock;
 use super::observer::{Observer, ObserverArgs};
-use super::reservation::{Holder, Reservation};
-use super::{MEMBER_ID, check_root, find, move_leader, older_version, refusal, say, trouble};
+use super::{MEMBER_ID, check_root, find, move_leader, older_version, refusal, say};
 use crate::child::describe_exit;
 use crate::child::single::Child;
 use crate::failure::Failure;
@@ -31,7 +30,8 @@ const SHIFT: f64 = 1.5;
 pub struct RollArgs {
     #[arg(last = true)]
     command: Vec<OsString>,
-    /// Start at this member, skipping those before it. Requires --last
+    /// Start at this member, skipping those before it, and take over the lock that a stopped roll
+    /// has left there. Requires --last
     #[arg(long, value_name = "string")]
     from: Option<String>,
     /// Member to restart last (default: the leader)
@@ -52,14 +52,17 @@ struct Roll<'a> {
     wait: Duration,
     allows_downtime: bool,
     observer: Observer,
-    exclusion: Exclusion,
+    lock: CommandLock,
+    /// The member of `--from`, and whether this roll has said that it takes over the lock there.
+    resumes_at: Option<Id>,
+    has_taken_over: bool,
     /// The members that remain to be restarted, in order.
     left: Vec<Id>,
     /// The command, while it runs.
     child: Option<Child>,
-    /// Whether the command for the first of `left` has begun, and whether that member is reserved.
+    /// Whether the command for the first of `left` has begun, and that member's reservation.
     has_begun: bool,
-    is_reserved: bool,
+    reservation: Option<Holding>,
 }
 
 pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
@@ -76,6 +79,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     let mut observer = Observer::new(args.observer, globals)?;
     let cluster = observer.survey(Duration::ZERO).await?;
     check_size(&cluster, args.allow_downtime)?;
+    check_names(&cluster)?;
     check_root(&observer, &cluster).await?;
     let id_of = |word: &Option<String>| word.as_ref().map(|it| find(&cluster, it).map(|it| it.id));
     let (from, last) = (id_of(&args.from).transpose()?, id_of(&args.last).transpose()?);
@@ -89,17 +93,18 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     }
     observer.pin_members(&cluster);
 
-    let (left, exclusion) = (order.iter().map(|it| it.id).collect(), Exclusion::default());
     let mut roll = Roll {
         command: &args.command,
         wait: args.wait,
         allows_downtime: args.allow_downtime,
         observer,
-        exclusion,
-        left,
+        lock: CommandLock::new(ROLL),
+        resumes_at: from,
+        has_taken_over: false,
+        left: order.iter().map(|it| it.id).collect(),
         child: None,
         has_begun: false,
-        is_reserved: false,
+        reservation: None,
     };
     let done = tokio::select! {
         biased;
@@ -109,7 +114,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     if let Some(child) = roll.child.take() {
         child.end().await;
     }
-    std::mem::take(&mut roll.exclusion).release().await;
+    roll.lock.release().await;
     done.map_err(|failure| {
         let hints = Vec::from_iter(failure.hint.clone().into_iter().chain(roll.advice(&cluster)));
         failure.hint(hints.join("\n"))
@@ -123,6 +128,15 @@ fn check_size(cluster: &Cluster, allows_downtime: bool) -> Result<(), Failure> {
     }
     Err(refusal("the cluster has fewer than three voters, so it stops with each of them")
         .hint("to roll it anyway, give --allow-downtime"))
+}
+
+/// The command finds a member's host by its name, so a shared one would restart the wrong member.
+fn check_names(cluster: &Cluster) -> Result<(), Failure> {
+    let Some((name, ids)) = cluster.shared_names().into_iter().next() else { return Ok(()) };
+    Err(refusal(format!("several members are named {name:?}: {ids}")).hint(
+        "give each its own --name, and restart it by hand after `ok-to-stop ID`; `member list` \
+         shows their addresses",
+    ))
 }
 
 /// Returns the member's name if it is unique and needs no shell quoting, otherwise its ID.
@@ -148,27 +162,28 @@ fn listed(cluster: &Cluster, id: Id) -> Result<&Member, Failure> {
     cluster.member(id).ok_or_else(|| refusal(format!("member {id} was removed meanwhile")))
 }
 
-fn reservation_of(member: Id) -> Reservation {
-    Reservation { holder: Holder::Roll, member }
+fn describe(holding: &Holding) -> String {
+    let is_stopped_roll = holding.member_id.is_some_and(|member| holding.is_of_roll_at(member));
+    let resume = ". To go on with that roll, give the --from and --last that it has printed";
+    holding.describe() + if is_stopped_roll { resume } else { "" }
 }
 
 impl Roll<'_> {
     async fn all(&mut self, first: &Cluster) -> Result<(), Failure> {
-        self.exclusion.hold(&mut self.observer, first).await?;
+        self.lock.take(&mut self.observer, first).await?;
         let total = self.left.len();
         while let Some(&id) = self.left.first() {
             let before = self.prepare(id).await?;
             let member = listed(&before, id)?;
-            if !self.reserve(&before, member).await? {
-                continue;
-            }
+            let ttl = self.reserved_for();
+            self.reservation = self.lock.reserve(&mut self.observer, &before, member, ttl).await?;
             let step = format!("[{}/{total}] {}", total + 1 - self.left.len(), member.called());
             say(format!("{step}: running the command."))?;
             self.observer.start_over();
             self.run_command(&before, member).await?;
             say(format!("{step}: waiting until it has restarted, and all members are sound."))?;
             let after = self.wait_for_restart(&before, member).await?;
-            self.end_turn(&after, member).await;
+            self.end_turn(&after).await;
             let program = listed(&after, id)?.program().unwrap_or_default();
             say(format!("{step}: sound, and runs {program}."))?;
             self.warn_of_lost_hold(&before, &after, id)?;
@@ -187,17 +202,18 @@ impl Roll<'_> {
             "the command for {from} had begun: if {from} is down, start it first, because a roll \
              waits until all members are sound"
         );
-        let locked = format!(
-            "other maintenance is locked out until {from} has restarted and is sound, or for up to \
-             {}; {}",
-            GoDuration::from(self.reserved_for()),
-            reservation_of(id).way_out(&from)
-        );
+        let locked = self.reservation.as_ref().map(|reservation| {
+            format!(
+                "other maintenance is locked out until {from} has restarted and is sound, or for \
+                 up to {}; {}",
+                GoDuration::from(self.reserved_for()),
+                printable(&reservation.way_out())
+            )
+        });
         // The order depends on the leader, which may differ in the next run, so the hint also names
         // the last member.
         let resume = format!("to go on, run the command again with --from {from} --last {last}");
-        let lines = [(self.has_begun, down), (self.is_reserved, locked), (true, resume)];
-        lines.into_iter().filter_map(|(applies, line)| applies.then_some(line)).collect()
+        self.has_begun.then_some(down).into_iter().chain(locked).chain([resume]).collect()
     }
 
     async fn wait_for_all(&mut self) -> Result<Cluster, Failure> {
@@ -205,24 +221,39 @@ impl Roll<'_> {
         sound.map_err(|unmet| unmet.into_failure("not all members are sound", self.wait))
     }
 
-    /// Waits until all members are sound, and none is reserved. If an earlier roll has stopped at
-    /// member `id`, this one takes its place.
+    /// Waits until all members are sound, and none is reserved. Only `--from` takes the place of a
+    /// roll that has stopped at member `id`, because that roll's restart may still be ahead.
     async fn wait_for_turn(&mut self, id: Id) -> Result<Cluster, Failure> {
         let mut blocked_since = None;
         loop {
             let cluster = self.wait_for_all().await?;
-            if self.exclusion.hold(&mut self.observer, &cluster).await? {
+            if self.lock.take(&mut self.observer, &cluster).await? {
                 continue;
             }
-            let is_own = |reservation| reservation == reservation_of(id);
-            let obstacles = self.exclusion.obstacles(&self.observer, &cluster, is_own).await;
-            if obstacles.is_empty() {
-                return Ok(cluster);
-            } else if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
+            let obstacles = match self.lock.of_others(&self.observer, &cluster).await? {
+                Ok(held) => match &held[..] {
+                    [] => return Ok(cluster),
+                    [only] if self.resumes_at == Some(id) && only.is_of_roll_at(id) => {
+                        self.announce_takeover(only)?;
+                        return Ok(cluster);
+                    }
+                    _ => Vec::from_iter(held.iter().map(describe)),
+                },
+                Err(trouble) => vec![trouble],
+            };
+            if blocked_since.get_or_insert_with(Instant::now).elapsed() >= self.wait {
                 return Err(refusal(printable(&obstacles.join("; "))));
             }
-            self.observer.pause(&obstacles).await;
+            self.observer.tell_of_wait(&obstacles);
         }
+    }
+
+    fn announce_takeover(&mut self, earlier: &Holding) -> Result<(), Failure> {
+        if std::mem::replace(&mut self.has_taken_over, true) {
+            return Ok(());
+        }
+        let (who, name) = (earlier.who(), earlier.record.member.as_deref().unwrap_or_default());
+        say(format!("Taking over the lock for {name} from {who}."))
     }
 
     /// Waits until member `id` can be restarted safely, and moves the leadership away from it.
@@ -250,35 +281,20 @@ impl Roll<'_> {
         self.wait.saturating_mul(2).saturating_add(self.observer.stable_for).max(RESERVED_MIN)
     }
 
-    /// Reserves `member`, so that its stop stays the only one even if this process ends. Returns
-    /// false if other maintenance may have begun meanwhile.
-    async fn reserve(&mut self, cluster: &Cluster, member: &Member) -> Result<bool, Failure> {
-        if self.exclusion.is_held() {
-            let client = self.observer.client(cluster);
-            match reservation_of(member.id).make(&client, member, self.reserved_for()).await {
-                Ok(()) => self.is_reserved = true,
-                Err(failed) if failed.error.is(ServerError::NoSpace) => {
-                    self.observer.warn(trouble("kept beyond this command", &failed))?;
-                }
-                Err(failed) => return Err(refusal(trouble("taken", &failed))),
-            }
+    async fn end_turn(&mut self, cluster: &Cluster) {
+        // After a failure, a later command finds the reservation over, or it expires.
+        if let Some(reservation) = self.reservation.take() {
+            leases::revoke(&self.observer.client(cluster), reservation.lease()).await.ok();
+            self.lock.tidy(&self.observer, cluster).await;
         }
-        Ok(!self.exclusion.has_lapsed())
-    }
-
-    async fn end_turn(&mut self, cluster: &Cluster, member: &Member) {
-        // Without the exclusion, the reservation is left for a later command to remove.
-        if self.is_reserved && self.exclusion.is_held() {
-            reservation_of(member.id).end(&self.observer.client(cluster), member).await;
-        }
-        (self.has_begun, self.is_reserved) = (false, false);
+        self.has_begun = false;
     }
 
     async fn run_command(&mut self, cluster: &Cluster, member: &Member) -> Result<(), Failure> {
         let child = match Child::start(self.command, variables(member)) {
             Ok(child) => child,
             Err(failure) => {
-                self.end_turn(cluster, member).await;
+                self.end_turn(cluster).await;
                 return Err(failure);
             }
         };

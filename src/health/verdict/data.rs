@@ -4,7 +4,7 @@ use quorate_proto::PROBE_FAILED;
 
 use super::{Evidence, names};
 use crate::problems::{critical, warning};
-use crate::{Cluster, Member, Progress, Status};
+use crate::{Cluster, ELECTION_TIMEOUT, Member, Progress, Status};
 
 /// The WAL lag above which a member is reported: half the default heartbeat interval. A member that
 /// is usually part of the quorum has no lag at all.
@@ -25,6 +25,22 @@ pub(super) fn disks(cluster: &Cluster, evidence: &mut Evidence) {
         }
     }
     evidence.unknown_for("no probe of the disks is reported by", unprobed);
+}
+
+fn latencies(cluster: &Cluster, evidence: &mut Evidence) {
+    let limit = match cluster.election_timeout() {
+        Some(limit) => format!("the election timeout of {limit:?}"),
+        None => format!("the default election timeout of {ELECTION_TIMEOUT:?}"),
+    };
+    for member in cluster.slow_members() {
+        let (name, seconds) = (member.called(), member.slowest.as_secs_f64());
+        let problem = warning(
+            format!("{name} took {seconds:.1}s to answer, longer than {limit}"),
+            "Without another member, all writes would wait for it. Check whether its machine \
+             swaps, is paused or lacks CPU time, its disk, and the network from here.",
+        );
+        evidence.disqualify(member, problem);
+    }
 }
 
 pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
@@ -68,6 +84,8 @@ pub(super) fn progress(cluster: &Cluster, evidence: &mut Evidence) {
             evidence.disqualify(member, critical(format!("{name} has corrupt files"), advice));
         }
     }
+    // This comes last, because a member's first flaw is the one that a refusal names.
+    latencies(cluster, evidence);
 }
 
 /// Whether the two revisions prove that the members' data differs. An entry raises the revision by

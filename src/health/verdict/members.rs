@@ -48,7 +48,7 @@ pub(super) fn answers(cluster: &Cluster, evidence: &mut Evidence) {
             }
         }
     }
-    for GivenEndpoint { address, member, answer } in &cluster.endpoints {
+    for GivenEndpoint { address, member, answer, .. } in &cluster.endpoints {
         match (answer, member.and_then(|id| cluster.member(id))) {
             (Ok(_), Some(_)) | (Err(Silence::Learner), Some(_)) => {}
             (Ok(_), None) => {

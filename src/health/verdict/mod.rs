@@ -9,8 +9,10 @@
 //! - Each refutation is a [`Problem`], so it has advice.
 
 mod data;
+mod identity;
 mod links;
 mod members;
+mod settings;
 mod space;
 mod starts;
 #[cfg(test)]
@@ -22,6 +24,7 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 
 pub(super) use self::members::no_quorum;
+pub use self::settings::HOW_TO_JOIN;
 pub use self::window::{Answer, Goal, Window};
 use super::problems::Problem;
 use crate::{Cluster, Id, Member};
@@ -31,11 +34,13 @@ use crate::{Cluster, Id, Member};
 pub enum Claim {
     Answers,
     Agreement,
+    Identity,
     Progress,
     Revisions,
     Connections,
     Certificates,
     Starts,
+    Settings,
     Alarms,
     Space,
     Disks,
@@ -43,14 +48,16 @@ pub enum Claim {
 
 type Rule = fn(&Cluster, &mut Evidence);
 
-const CLAIMS: [(Claim, &str, Rule); 9] = [
+const CLAIMS: [(Claim, &str, Rule); 11] = [
     (Claim::Answers, "Every endpoint and every member answers as itself", members::answers),
     (Claim::Agreement, "All name the same cluster, members, leader and term", members::agreement),
+    (Claim::Identity, "Each endpoint is the process that its peers talk to", identity::processes),
     (Claim::Progress, "All members keep up", data::progress),
     (Claim::Revisions, "Revisions fit the applied indexes", data::revisions),
     (Claim::Connections, "All pairs are connected in both directions", links::connections),
     (Claim::Certificates, "All pairs could connect again", links::certificates),
     (Claim::Starts, "No member knows of an obstacle to its next start", starts::obstacles),
+    (Claim::Settings, "Names and peer URLs fit the members' settings", settings::membership),
     (Claim::Alarms, "No alarm is raised", space::alarms),
     (Claim::Space, "There is room in the quota and on the disks", space::quota),
 ];
@@ -184,8 +191,8 @@ impl Health {
     /// Whether a refuted claim could be a transient effect of an election or a restart.
     pub(super) fn may_be_momentary(&self) -> bool {
         let lasts = |claim| {
-            use Claim::{Alarms, Answers, Revisions, Space, Starts};
-            matches!(claim, Answers | Revisions | Starts | Alarms | Space)
+            use Claim::{Alarms, Answers, Revisions, Settings, Space, Starts};
+            matches!(claim, Answers | Revisions | Starts | Settings | Alarms | Space)
         };
         self.proofs.iter().any(|proof| proof.verdict == Verdict::Refuted && !lasts(proof.claim))
     }

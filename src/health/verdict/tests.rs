@@ -2,6 +2,7 @@ use std::time::Duration;
 
 use super::{Answer, Claim, Goal, Verdict, Window};
 use crate::Id;
+use crate::process::Sameness;
 use crate::test_support::{agree, sound};
 use crate::{Cluster, GivenEndpoint, Metrics, Progress, Silence, State, Status, View};
 
@@ -29,6 +30,16 @@ fn alone(cluster: u64, member: u64) -> View {
     View { cluster: Id(cluster), members: Some([(Id(member), false)].into()) }
 }
 
+fn endpoint(member: Option<Id>, answer: Result<View, Silence>) -> GivenEndpoint {
+    GivenEndpoint { address: "x:1".to_owned(), member, answer, name: None, sameness: None }
+}
+
+fn second_address(cluster: &mut Cluster, sameness: Sameness) {
+    let given = endpoint(Some(Id(3)), Ok(cluster.view()));
+    cluster.members[2].endpoint = "y:1".parse().ok();
+    cluster.endpoints.push(GivenEndpoint { sameness: Some(sameness), ..given });
+}
+
 fn titles(cluster: &Cluster) -> Vec<&str> {
     cluster.problems.iter().map(|problem| &*problem.title).collect()
 }
@@ -53,11 +64,48 @@ fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
 fn each_fault_refutes_its_claim() {
     type Case = (Claim, &'static str, usize, fn(&mut Cluster));
     let split = "The servers are split into separate clusters: [m1, m2, m4, m5] and [m3]";
-    let cases: [Case; 20] = [
+    let cases: [Case; 28] = [
+        (Claim::Identity, "Separate servers answer as member 3: y:1, x:1", 0, |it| {
+            second_address(it, Sameness::Differ("start times"));
+        }),
+        (Claim::Identity, "Another process than that at y:1 acts as m3", 0, |it| {
+            it.members[2].endpoint = "y:1".parse().ok();
+            metrics(it, 2).signs.identity.own = Some(Id(0xb3));
+        }),
+        (Claim::Identity, "Another process than that at y:1 acts as m3", 0, |it| {
+            it.members[2].endpoint = "y:1".parse().ok();
+            metrics(it, 0).signs.identity.peers.get_mut(&Id(3)).unwrap().push(None);
+        }),
+        (Claim::Identity, "m3 and m5 are in separate clusters with the same IDs", 0, |it| {
+            status(it, 2).stays_at = Some(9);
+        }),
+        (Claim::Identity, "m3 and m5 are in separate clusters with the same IDs", 0, |it| {
+            status(it, 2).peer_urls = Some(["http://a:1".to_owned()].into());
+            status(it, 4).peer_urls = Some(["http://b:1".to_owned()].into());
+        }),
+        (
+            Claim::Progress,
+            "m3 took 2.5s to answer, longer than the election timeout of 2s",
+            1,
+            |it| {
+                metrics(it, 0).signs.election = Some(Duration::from_secs(2));
+                it.members[1].slowest = Duration::from_secs(2);
+                it.members[2].slowest = Duration::from_millis(2500);
+            },
+        ),
+        (Claim::Settings, "Several members are named m2: 2, 3", 2, |it| {
+            it.members[2].name = "m2".to_owned();
+        }),
+        (
+            Claim::Settings,
+            "The stored peer URL of m3 is https://m3:2380, not the configured https://x:1",
+            2,
+            |it| metrics(it, 2).signs.configured_peer_urls = vec!["https://x:1".to_owned()],
+        ),
         (Claim::Answers, "m3 is down", 1, |it| silence(it, 2, State::Down)),
         (Claim::Answers, "The endpoint x:1 does not answer", 2, |it| {
             let answer = Err(Silence::Failure("refused".to_owned()));
-            it.endpoints.push(GivenEndpoint { address: "x:1".to_owned(), member: None, answer });
+            it.endpoints.push(endpoint(None, answer));
         }),
         (Claim::Agreement, split, 0, |it| it.members[2].view = Some(alone(8, 3))),
         (Claim::Agreement, split, 0, |it| {
@@ -69,8 +117,7 @@ fn each_fault_refutes_its_claim() {
             "The servers are split into separate clusters: [m1, m2, m3, m4, m5] and [x:1]",
             0,
             |it| {
-                let (member, answer) = (Some(Id(7)), Ok(alone(8, 7)));
-                it.endpoints.push(GivenEndpoint { address: "x:1".to_owned(), member, answer });
+                it.endpoints.push(endpoint(Some(Id(7)), Ok(alone(8, 7))));
             },
         ),
         (Claim::Agreement, "m3 names m3 as the leader, unlike m1, m2, m4, m5", 1, |it| {
@@ -93,6 +140,7 @@ fn each_fault_refutes_its_claim() {
         }),
         (Claim::Certificates, "m1 could not connect to m3 again", 0, |it| {
             it.members[2].peer_urls = vec!["http://elsewhere:2380".to_owned()];
+            metrics(it, 2).signs.configured_peer_urls.clear();
             metrics(it, 0).signs.reconnectable.insert(Id(3), false);
         }),
         (Claim::Starts, "m3 cannot read a changed TLS file", 0, |it| {
@@ -134,12 +182,56 @@ fn what_cannot_be_seen_is_unknown_and_no_problem() {
     let blind = judged(3, |it| (it.members[1].metrics, status(it, 1).quota) = (None, None));
     assert_eq!(
         claims(&blind, Verdict::Unknown),
-        [Claim::Connections, Claim::Certificates, Claim::Starts, Claim::Space]
+        [Claim::Identity, Claim::Connections, Claim::Certificates, Claim::Starts, Claim::Space]
     );
     for (cluster, may_stop) in [(unseen, 0), (etcd, 1), (blind, 0)] {
         assert_eq!((cluster.health.verdict, cluster.health.may_stop), (Verdict::Unknown, may_stop));
         assert!(cluster.problems.is_empty());
     }
+}
+
+#[test]
+fn an_identity_is_proved_only_by_the_peers_or_by_having_none() {
+    let unknown = |size, change: fn(&mut Cluster)| {
+        let cluster = judged(size, change);
+        assert!(cluster.problems.is_empty(), "{:?}", titles(&cluster));
+        claims(&cluster, Verdict::Unknown)
+    };
+    fn as_etcd(cluster: &mut Cluster) {
+        for nth in 0..cluster.members.len() {
+            metrics(cluster, nth).signs.identity = Default::default();
+            metrics(cluster, nth).signs.configured_peer_urls.clear();
+        }
+    }
+    assert_eq!(unknown(3, |it| second_address(it, Sameness::Same)), []);
+    assert_eq!(unknown(3, |it| second_address(it, Sameness::Unknown(""))), [Claim::Identity]);
+    assert_eq!(unknown(3, as_etcd), [Claim::Identity]);
+    assert_eq!(unknown(1, as_etcd), [Claim::Settings]);
+    let dialled = |it: &mut Cluster| {
+        as_etcd(it);
+        it.members[0].is_at_peer_url = true;
+    };
+    assert_eq!(unknown(1, dialled), []);
+}
+
+#[test]
+fn a_member_that_has_started_alone_is_a_problem_until_another_joins() {
+    let alone = |size| judged(size, |it| metrics(it, 0).signs.started_alone = true);
+    let title = "m1 is a cluster of its own, although its --initial-cluster names others";
+    assert_eq!((titles(&alone(1)), titles(&alone(2))), (vec![title], Vec::new()));
+}
+
+#[test]
+fn a_slow_answer_is_named_for_a_whole_window() {
+    let mut window = Window::new(Duration::from_secs(3));
+    let named = |second: u64| {
+        let slowest = Duration::from_millis(if second == 1 { 1200 } else { 900 });
+        window.add(Duration::from_secs(second), &judged(3, |it| it.members[2].slowest = slowest));
+        let is_named = window.lapses().iter().any(|it| it.starts_with("m3 took 1.2s to answer"));
+        (is_named, window.answer(&Goal::QuorumWithout(vec![Id(2)])) == Answer::Yes)
+    };
+    let seen = Vec::from_iter((0..6).map(named));
+    assert_eq!(seen[2..], [(true, false), (true, false), (true, false), (false, true)]);
 }
 
 #[test]

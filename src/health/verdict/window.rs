@@ -2,8 +2,9 @@
 //! proceed.
 //!
 //! A member is *sound* if, in every survey of the window, it reports the same leader and term, has
-//! applied what was committed at the previous survey, and answers a linearizable call. A member
-//! that cannot be observed is not sound. Times are the start times of surveys, on any single clock.
+//! applied what was committed at the previous survey, and answers a linearizable call. None of its
+//! answers takes longer than an election timeout. A member that cannot be observed is not sound.
+//! Times are the start times of surveys, on any single clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -43,6 +44,8 @@ pub struct Window {
     /// The leader and the term of the last survey.
     leadership: Option<(Id, u64)>,
     committed: u64,
+    /// Why each member was last found not to be sound, and when.
+    lapses: BTreeMap<Id, (Duration, String)>,
 }
 
 impl Window {
@@ -54,6 +57,7 @@ impl Window {
             objections: vec!["nothing was seen yet".to_owned()],
             leadership: None,
             committed: 0,
+            lapses: BTreeMap::new(),
         }
     }
 
@@ -87,6 +91,9 @@ impl Window {
                 )),
                 (None, Some(_)) => Ok(earlier.and_then(|old| old.sound.ok()).unwrap_or(now)),
             };
+            if let Err(reason) = &sound {
+                self.lapses.insert(member.id, (now, reason.clone()));
+            }
             self.members.insert(member.id, Streak { is_voter: !member.learner, sound, start_time });
         }
         self.committed = cluster.inside().map(|(_, status)| status.raft_index).max().unwrap_or(0);
@@ -99,6 +106,14 @@ impl Window {
         let since = self.members.get(&id).and_then(|streak| streak.sound.as_ref().ok());
         self.objections.is_empty()
             && since.is_some_and(|since| self.now.saturating_sub(*since) >= self.length)
+    }
+
+    /// Returns what was found within the window against members that have passed the last survey.
+    pub fn lapses(&self) -> Vec<String> {
+        let has_passed = |id| self.members.get(id).is_some_and(|streak| streak.sound.is_ok());
+        let is_recent = |at: &Duration| self.now.saturating_sub(*at) <= self.length;
+        let recent = self.lapses.iter().filter(|(id, (at, _))| has_passed(*id) && is_recent(at));
+        recent.map(|(_, (_, reason))| reason.clone()).collect()
     }
 
     pub fn answer(&self, goal: &Goal) -> Answer {

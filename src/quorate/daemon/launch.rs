@@ -176,6 +176,7 @@ fn peer_deps(
     context::Dependencies {
         cluster_id: shared.cluster_id,
         local: shared.member_id,
+        process: *super::report::PROCESS_ID,
         own_urls: config.cluster.advertise_peer_urls.clone(),
         dialer,
         announcement: assembly::announcement(config),

@@ -1,6 +1,7 @@
 //! Log lines and metrics that describe this member and its settings.
 
-use std::sync::Arc;
+use std::hash::{BuildHasher, RandomState};
+use std::sync::{Arc, LazyLock};
 
 use quorate_config::validate::initial_text;
 use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
@@ -8,11 +9,17 @@ use quorate_core::cluster::membership::ETCD_VERSION;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_discovery::DiscoveryError;
 use quorate_flags::address::without_password;
+use quorate_health::verdict::HOW_TO_JOIN;
 use quorate_server::member::Member;
 use quorate_server::peer::cluster_info;
+use quorate_server::peer::processes::ProcessId;
 use quorate_server::state::shared::Shared;
 use quorate_telemetry::logging::{List, list};
 use quorate_telemetry::metrics::Metrics;
+
+/// The operating system seeds the hasher. The ID is never 0, which stands for none.
+pub(super) static PROCESS_ID: LazyLock<ProcessId> =
+    LazyLock::new(|| ProcessId(RandomState::new().hash_one(0) | 1));
 
 fn urls(urls: &[Url]) -> List {
     list(urls.iter().map(Url::as_str))
@@ -114,6 +121,8 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     metrics.server_version.with(&[ETCD_VERSION]).set(1.0);
     metrics.server_id.with(&[&shared.member_id.to_string()]).set(1.0);
     metrics.build_info.with(&[env!("CARGO_PKG_VERSION")]).set(1.0);
+    metrics.process_info.with(&[&PROCESS_ID.to_string()]).set(1.0);
+    metrics.election_timeout.set(config.raft.election_ms as f64 / 1000.0);
     metrics.engine_info.with(&[config.storage.engine.name()]).set(1.0);
     for gate in Gate::ALL {
         let on = f64::from(u8::from(config.gates.enabled(*gate)));
@@ -177,24 +186,45 @@ pub(super) fn addresses(shared: &Shared, config: &Config) {
     );
 }
 
-/// Warns if the configured peer URLs differ from those that the cluster has stored for this member.
-pub(super) async fn peer_urls(member: Arc<Member>, configured: Vec<Url>) {
+/// Compares the settings of the first start with the membership that is stored.
+pub(super) async fn membership(member: Arc<Member>, settings: quorate_config::Cluster) {
     member.wait_replayed().await;
+    peer_urls(&member, &settings.advertise_peer_urls);
+    let (id, members) = (member.id(), member.now().members.clone());
+    // After a removal or --force-new-cluster, a member is alone on purpose.
+    let is_alone = members.members().map(|it| it.id).eq([id.0]) && members.removed().count() == 0;
+    if is_alone && settings.initial.len() > 1 {
+        Metrics::global().started_alone.set(1.0);
+        tracing::warn!(
+            "initial-cluster" = initial_text(&settings.initial),
+            hint = HOW_TO_JOIN,
+            "this member is a cluster of its own, although --initial-cluster names others"
+        );
+    }
+}
+
+/// Warns if the configured peer URLs differ from those that the cluster has stored for this member.
+fn peer_urls(member: &Member, configured: &[Url]) {
     let id = member.id();
-    let Some(stored) = member.now().members.get(id).map(cluster_info::peer_urls) else { return };
+    let stored = member.now().members.get(id).map(cluster_info::peer_urls);
+    let differ = |stored: &Vec<Url>| !configured.iter().all(|url| stored.contains(url));
     // Only a first start needs the setting, so later starts may leave it out.
-    let is_unset = configured == Config::default().cluster.advertise_peer_urls;
-    if is_unset || configured.iter().all(|url| stored.contains(url)) {
+    let is_default = configured == Config::default().cluster.advertise_peer_urls;
+    if is_default && stored.as_ref().is_none_or(differ) {
         return;
     }
+    for url in configured {
+        Metrics::global().configured_peer_url.with(&[url.as_str()]).set(1.0);
+    }
+    let Some(stored) = stored.filter(differ) else { return };
     tracing::warn!(
-        "initial-advertise-peer-urls" = urls(&configured).value(),
+        "initial-advertise-peer-urls" = urls(configured).value(),
         "stored-peer-urls" = urls(&stored).value(),
         hint = format!(
             "if this member has moved, run `etcdctl member update {id} --peer-urls={}`. If most members have moved, start \
              one with --force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}, update it, and add the others \
              again",
-            url::join(&configured)
+            url::join(configured)
         ),
         "the configured peer URLs are not the stored ones, which the other members dial"
     );

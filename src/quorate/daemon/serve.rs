@@ -91,10 +91,7 @@ impl Daemon {
             self.accept(|port| port == Port::Metrics);
             self.log_serving(|port| port == Port::Metrics);
         }
-        task(report::peer_urls(
-            self.member.clone(),
-            self.process.config.cluster.advertise_peer_urls.clone(),
-        ));
+        task(report::membership(self.member.clone(), self.process.config.cluster.clone()));
         task(advance_ticks(
             self.member.clone(),
             self.actors.raft.clone(),

@@ -23,6 +23,7 @@ use tokio::sync::{mpsc, watch};
 
 use super::client::Dialer;
 use super::ledger::LedgerKeeper;
+use super::processes::{self, ProcessId};
 use super::raft_routes::{member_id, text_of};
 use super::snapshot::Snapshots;
 use super::{announcement, headers, v2_api_support};
@@ -103,6 +104,7 @@ impl RaftHandle {
 pub struct PeerContext {
     pub cluster_id: ClusterId,
     pub local: MemberId,
+    pub process: ProcessId,
     pub announcement: Announcement,
     pub options: Options,
     pub dialer: Dialer,
@@ -153,6 +155,7 @@ impl Dial {
 pub struct Dependencies {
     pub cluster_id: ClusterId,
     pub local: MemberId,
+    pub process: ProcessId,
     pub announcement: Announcement,
     /// The advertised peer URLs.
     pub own_urls: Vec<Url>,
@@ -179,6 +182,7 @@ impl PeerContext {
             ("X-PeerURLs", url::join(&deps.own_urls)),
             (v2_api_support::HEADER, "true".to_string()),
             (announcement::HEADER, headers::text(&deps.announcement)),
+            (processes::HEADER, deps.process.to_string()),
         ];
         let lines = headers.iter().map(|(name, value)| format!("{name}: {value}\r\n"));
         let head_lines = lines.collect();
@@ -188,6 +192,7 @@ impl PeerContext {
         Arc::new(PeerContext {
             cluster_id: deps.cluster_id,
             local: deps.local,
+            process: deps.process,
             announcement: deps.announcement,
             options,
             dialer: deps.dialer,

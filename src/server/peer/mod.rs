@@ -35,6 +35,7 @@ pub mod network;
 pub mod peer;
 pub mod pipeline;
 pub mod prober;
+pub mod processes;
 pub mod raft_routes;
 mod renewals;
 pub mod snapshot;

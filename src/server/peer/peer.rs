@@ -9,6 +9,7 @@
 //! stream, messages are POSTed. A snapshot is POSTed together with its database. If the queue is
 //! full, a message is dropped and reported to raft, which would otherwise wait for a response.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,11 +20,13 @@ use quorate_core::types::MemberId;
 use quorate_proto::raftpb::Message as RaftMessage;
 use quorate_telemetry::metrics::PeerMetrics;
 use tokio::sync::mpsc;
+use tokio::time::Instant;
 
 use super::codec::StreamKind;
 use super::context::PeerContext;
 use super::pipeline::{Pipeline, PostError};
 use super::prober::{self, Prober};
+use super::processes::{ProcessId, Processes};
 use super::snapshot::Backoff;
 use super::stream::{Reader, StreamError, StreamWriter};
 use super::urls::SharedUrls;
@@ -66,7 +69,7 @@ pub struct Close;
 /// A dialled stream is connected.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct StreamUp(pub StreamKind);
+pub struct StreamUp(pub StreamKind, pub ProcessId);
 
 /// A stream could not be dialled, or has ended.
 #[derive(Message)]
@@ -152,6 +155,9 @@ pub struct Peer {
     active: bool,
     /// Whether raft was sent `Link::Down` since a stream was last connected.
     is_reported_down: bool,
+    processes: Processes,
+    /// The processes that have a series in the metrics.
+    exported: BTreeSet<ProcessId>,
     tasks: Vec<Task>,
 }
 
@@ -172,6 +178,8 @@ impl Peer {
             msgapp: StreamPair::default(),
             active: false,
             is_reported_down: true,
+            processes: Processes::default(),
+            exported: BTreeSet::new(),
             tasks: Vec::new(),
         }
     }
@@ -225,6 +233,22 @@ impl Peer {
                 self.metrics.sent_bytes.increment(bytes as u64);
             }
         }
+        if self.message.stream_writer.is_none() && self.msgapp.stream_writer.is_none() {
+            self.processes.attached(None, Instant::now());
+        }
+        self.export_processes();
+    }
+
+    fn export_processes(&mut self) {
+        let acting = self.processes.acting(Instant::now());
+        let (series, peer) = (&self.net.metrics.peer_process, self.id.to_string());
+        for gone in self.exported.difference(&acting) {
+            series.remove(&[&peer, &gone.to_string()]);
+        }
+        for new in acting.difference(&self.exported) {
+            series.with(&[&peer, &new.to_string()]).set(1.0);
+        }
+        self.exported = acting;
     }
 
     fn drop_if_closed(&mut self, kind: StreamKind) {
@@ -368,6 +392,8 @@ impl Actor for Peer {
     fn stopped(&mut self, _: &mut Self::Context) {
         self.end_sending();
         self.unreached(&"sending to it has ended");
+        self.processes.dialled(None);
+        self.export_processes();
     }
 }
 
@@ -406,6 +432,8 @@ impl Handler<Attach> for Peer {
     fn handle(&mut self, Attach(stream_writer): Attach, _: &mut Self::Context) {
         let kind = stream_writer.kind;
         self.net.raft.link.do_send(Link::Up(self.id, stream_writer.announced));
+        self.processes.attached(Some(stream_writer.process), Instant::now());
+        self.export_processes();
         if self.side(kind).stream_writer.replace(stream_writer).is_some() {
             tracing::warn!(
                 "stream-writer-type" = kind.label(),
@@ -452,7 +480,9 @@ impl Handler<Close> for Peer {
 impl Handler<StreamUp> for Peer {
     type Result = ();
 
-    fn handle(&mut self, StreamUp(kind): StreamUp, _: &mut Self::Context) {
+    fn handle(&mut self, StreamUp(kind, process): StreamUp, _: &mut Self::Context) {
+        self.processes.dialled(Some(process));
+        self.export_processes();
         let side = self.side(kind);
         side.up = true;
         side.last_error.clear();
@@ -498,6 +528,8 @@ impl Handler<StreamDown> for Peer {
         }
         if !self.message.up && !self.msgapp.up {
             self.unreached(&error);
+            self.processes.dialled(None);
+            self.export_processes();
             if !was_up && !std::mem::replace(&mut self.is_reported_down, true) {
                 self.net.raft.link.do_send(Link::Down(self.id));
             }

@@ -19,6 +19,7 @@ use quorate_core::types::MemberId;
 use super::codec::{self, MESSAGE_BYTES_MAX, StreamKind};
 use super::context::{Dial, MIN_CLUSTER_VERSION, PeerContext};
 use super::network::{AddRemote, Attach, AttachResult, Network};
+use super::processes::{self, ProcessId};
 use super::stream::stream_writer;
 use super::{announcement, headers, ledger, snapshot, v2_api_support};
 use crate::api::http::response::{method_not_allowed, text_error};
@@ -291,6 +292,7 @@ async fn stream(
     let (mut stream_writer, stream_body) = stream_writer(kind);
     stream_writer.applies_v2 = v2_api_support::applies(&headers);
     stream_writer.announced = headers::get(&headers, announcement::HEADER).unwrap_or_default();
+    stream_writer.process = ProcessId::parse(text_of(&headers, processes::HEADER).unwrap_or(""));
     let holds_version = stream_writer.announced.holds_version;
     let applies_v2 = stream_writer.applies_v2;
     match peer_handler.network.send(Attach { from, for_us, stream_writer }).await {
@@ -314,6 +316,8 @@ async fn stream(
             let mut response = Response::new(Body::new(stream_body));
             net.add_ledger_headers(from, response.headers_mut());
             headers::insert(response.headers_mut(), announcement::HEADER, &net.announcement);
+            let process = HeaderValue::try_from(net.process.to_string());
+            response.headers_mut().insert(processes::HEADER, process.expect("hex is a value"));
             introduced(with_cluster(net, response))
         }
         Ok(AttachResult::Unknown) => {

@@ -29,6 +29,7 @@ use super::client::Connection;
 use super::codec::{CodecError, Decoder, Encoder, StreamKind};
 use super::context::PeerContext;
 use super::peer::{Peer, StreamDown, StreamUp};
+use super::processes::{self, ProcessId};
 use super::urls::SharedUrls;
 use super::{announcement, headers, ledger, raft_routes};
 use crate::actors::raft::Link;
@@ -63,6 +64,7 @@ pub struct StreamWriter {
     /// Whether the other side applies v2 requests, as it announced when it dialled.
     pub applies_v2: bool,
     pub announced: Announcement,
+    pub process: ProcessId,
     encoder: Encoder,
     chunks: mpsc::UnboundedSender<Chunk>,
     queued: Arc<AtomicUsize>,
@@ -84,6 +86,7 @@ pub fn stream_writer(kind: StreamKind) -> (StreamWriter, StreamBody) {
         kind,
         applies_v2: true,
         announced: Announcement::default(),
+        process: ProcessId::default(),
         encoder: Encoder::new(kind),
         chunks: sender,
         queued: queued.clone(),
@@ -279,6 +282,7 @@ struct OpenStream {
     stream: Box<dyn Connection>,
     /// Bytes that were read after the headers.
     buffer: BytesMut,
+    process: ProcessId,
 }
 
 impl Reader {
@@ -291,7 +295,7 @@ impl Reader {
             let url = self.urls.pick();
             let error = match self.dial(&url).await {
                 Ok(open) => {
-                    self.peer.do_send(StreamUp(self.kind));
+                    self.peer.do_send(StreamUp(self.kind, open.process));
                     self.read(open).await
                 }
                 Err(error) => error,
@@ -352,7 +356,7 @@ impl Reader {
                 }
                 self.net.check_sender(self.remote, head.claim, head.report)?;
                 self.net.raft.link.do_send(Link::Up(self.remote, head.announced));
-                Ok(OpenStream { stream, buffer })
+                Ok(OpenStream { stream, buffer, process: head.process })
             }
             410 => Err(StreamError::Removed { url: url.to_string() }),
             status => {
@@ -379,7 +383,7 @@ impl Reader {
 
     /// Reads until the stream ends; returns the reason.
     async fn read(&self, open: OpenStream) -> StreamError {
-        let OpenStream { mut stream, mut buffer } = open;
+        let OpenStream { mut stream, mut buffer, .. } = open;
         let mut decoder = Decoder::new(self.kind, self.net.local, self.remote);
         let (mut chunked, mut messages) = (ChunkedDecoder::default(), Vec::new());
         let patience = self.net.options.read_timeout;
@@ -455,6 +459,7 @@ pub struct Head {
     pub report: Option<Report>,
     pub claim: Claim,
     pub announced: Announcement,
+    pub process: ProcessId,
 }
 
 impl Head {
@@ -472,6 +477,7 @@ impl Head {
             report: None,
             claim: Claim::default(),
             announced: Announcement::default(),
+            process: ProcessId::default(),
         };
         for header in response.headers.iter() {
             let value = String::from_utf8_lossy(header.value);
@@ -487,6 +493,8 @@ impl Head {
                 head.claim = serde_json::from_str(&value).unwrap_or_default();
             } else if header.name.eq_ignore_ascii_case(announcement::HEADER) {
                 head.announced = serde_json::from_str(&value).unwrap_or_default();
+            } else if header.name.eq_ignore_ascii_case(processes::HEADER) {
+                head.process = ProcessId::parse(&value);
             }
         }
         Ok(Some(head))

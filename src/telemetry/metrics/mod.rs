@@ -483,6 +483,16 @@ catalogue! {
         "Committed entries that wait to be applied.";
     build_info: GaugeVec = "quorate_build_info", ["version"], NONE,
         "1 for the release of Quorate that runs.";
+    process_info: GaugeVec = "quorate_process_info", ["process"], NONE,
+        "1 for the random ID of this process, which tells it from another with the same member ID.";
+    peer_process: GaugeVec = "quorate_peer_process_info", ["peer", "process"], NONE,
+        "1 for each process that acts as a connected peer. The ID is all zeros for etcd and for releases up to 0.6.0.";
+    configured_peer_url: GaugeVec = "quorate_configured_peer_url_info", ["url"], NONE,
+        "1 for each URL of --initial-advertise-peer-urls, unless a later start has left that setting out.";
+    started_alone: Gauge = "quorate_started_without_listed_peers", [], NONE,
+        "1 if this member has started as the only one, although --initial-cluster names others and none was removed.";
+    election_timeout: Gauge = "quorate_election_timeout_seconds", [], NONE,
+        "The value of --election-timeout.";
     cluster_version_held: Gauge = "quorate_cluster_version_held", [], NONE,
         "1 if this member runs with --hold-cluster-version.";
     founds_alone: Gauge = "quorate_would_found_alone", [], NONE,

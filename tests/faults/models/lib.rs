@@ -8,5 +8,6 @@
 pub mod check;
 pub mod founding;
 pub mod lease;
+pub mod lock;
 pub mod log;
 pub mod rollback;

@@ -2,7 +2,11 @@
 
 use std::path::Path;
 
+use quorate_health::lock::leases;
+use quorate_proto::etcdserverpb as pb;
+
 use super::{BRIEF, Ctl, long_wait};
+use crate::features::migration::doctor::doctor;
 use crate::features::migration::{ctl, enable_auth, etcd, must, start};
 use crate::kit::process::binary;
 use crate::kit::rig;
@@ -23,18 +27,42 @@ pub fn way_out(output: &str) -> &str {
     own[start..].split('`').next().unwrap()
 }
 
+/// m0 is reserved. Also the leases for release 0.6.0 have to withstand a user who owns all of `/`.
+async fn only_root_ends_it(cluster: &Cluster) {
+    let (ports, team) = (cluster.client_ports(), "--user=team:secret");
+    for line in [
+        "user add team:secret",
+        "role add team",
+        "role grant-permission team --prefix readwrite /",
+        "user grant-role team team",
+    ] {
+        must(&ports, &format!("{ROOT} {line}"));
+    }
+    ask(cluster, "m1", &[team, "--lock=1h"]).fails("needs a user with the role root").await;
+    ask(cluster, "m1", &[team]).fails("permission denied").await;
+    let leases = must(&ports, &format!("{ROOT} lease list"));
+    assert!(leases.starts_with("found 3 leases"), "{leases}");
+    for lease in leases.lines().skip(1) {
+        let refused = ctl(&ports, &format!("{team} lease revoke {lease}"), "");
+        assert!(String::from_utf8_lossy(&refused.stderr).contains("denied"), "{refused:?}");
+    }
+    let held = &doctor(&ports, ROOT)["lock"][0];
+    assert_eq!([&held["command"], &held["user"], &held["member"]], ["ok-to-stop", "root", "m0"]);
+    assert!((3000..=3600).contains(&held["secondsLeft"].as_u64().unwrap()), "{held}");
+
+    must(&ports, &format!("{ROOT} role grant-permission team --prefix read quorate/maintenance/"));
+    ask(cluster, "m1", &[team]).fails("ok-to-stop of root on ").await;
+}
+
 async fn lasts_until_the_member_is_back(program: Option<&Path>) {
     let mut cluster = start(program, 3, &[]).await;
     let (ports, wait) = (cluster.client_ports(), long_wait());
     cluster.let_lead(0).await;
     enable_auth(&ports);
-    let revision = async |cluster: &Cluster| {
-        let status = must(&cluster.client_ports()[1..2], &format!("{ROOT} get k -w fields"));
-        status.lines().find(|line| line.contains("Revision")).unwrap().to_owned()
-    };
-    let before = revision(&cluster).await;
     let patient = [ROOT, "--lock=1h", &wait];
     ask(&cluster, "m0", &patient).succeeds().await;
+
+    only_root_ends_it(&cluster).await;
 
     // The command has ended, and m0 is still sound.
     let held = "holds the lock until m0 has restarted";
@@ -65,7 +93,6 @@ async fn lasts_until_the_member_is_back(program: Option<&Path>) {
 
     ask(&cluster, "m0", &[ROOT, "--lock=3s", &wait]).succeeds().await;
     ask(&cluster, "m1", &[ROOT, &wait]).succeeds().await;
-    assert_eq!(revision(&cluster).await, before);
 }
 
 #[test]
@@ -135,12 +162,69 @@ fn a_roll_exempts_only_its_own_command_and_leaves_its_member_locked() {
         );
         let mut roll = Ctl::start(&cluster, &["member", "roll", BRIEF, "--", "sh", "-c", &script]);
         roll.prints("has asked").await;
-        ask(&cluster, "m1", &[]).fails("is running, and holds the lock").await;
+        let no = ask(&cluster, "m1", &[]).fails("is running, and holds the lock").await;
 
         roll.0.kill();
-        ctl(&ports, "lease revoke 71756f72617465", "");
-        let no = ask(&cluster, "m2", &["--lock=1h"]).fails("a roll holds the lock until m1").await;
+        ctl(&ports, way_out(no.lines().find(|line| line.contains("is running")).unwrap()), "");
+        let no = ask(&cluster, "m2", &["--lock=1h"]).fails("holds the lock until m1").await;
         must(&ports, way_out(&no));
         ask(&cluster, "m2", &["--lock=1h", &long_wait()]).succeeds().await;
+    });
+}
+
+#[test]
+fn a_roll_whose_lock_another_has_taken_stops_before_its_next_member() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = start(None, 3, &[]).await;
+        cluster.let_lead(0).await;
+        let (ports, wait) = (cluster.client_ports(), long_wait());
+        let roll = ["member", "roll", BRIEF, &wait, "--", "sh", "-c", "echo turn $QUORATE_MEMBER"];
+        let first = Ctl::start(&cluster, &roll);
+        first.prints("turn m1").await;
+        let refused = Ctl::start(&cluster, &roll).fails("is running, and holds the lock").await;
+        must(&ports, way_out(&refused));
+        let second = Ctl::start(&cluster, &roll);
+        second.prints("holds the lock until m1 has restarted").await;
+
+        cluster.kill(1);
+        cluster.run(1);
+        assert!(!first.fails("has lost the lock").await.contains("turn m2"));
+        second.prints("turn m1").await;
+        ask(&cluster, "m2", &[]).fails("is running, and holds the lock").await;
+    });
+}
+
+#[test]
+fn the_leases_of_release_0_6_0_are_taken_and_honoured_and_a_copied_key_is_not() {
+    needs::require!(Slow);
+    rig::run(async {
+        let cluster = start(None, 3, &[]).await;
+        let (ports, wait, mut client) = (cluster.client_ports(), long_wait(), cluster.client(0));
+        super::wait_proved(&cluster).await;
+        let reserved = leases::id(&format!("operator stops {:x}", cluster.id(1).await));
+        let unknown = leases::id(&format!("{reserved:x} began at unknown"));
+        for (id, why) in [
+            (unknown, None),
+            (0x0071_756f_7261_7465, Some("0.6.0 or older is running")),
+            (reserved, Some("holds the lock until m1")),
+        ] {
+            client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl: 3600 }).await.unwrap();
+            let Some(why) = why else { continue };
+            let no = ask(&cluster, "m2", &["--lock=1h"]).fails(why).await;
+            let roll = ["member", "roll", BRIEF, "--wait=2s", "--", "true"];
+            assert_eq!(way_out(&Ctl::start(&cluster, &roll).fails(why).await), way_out(&no));
+            must(&ports, way_out(&no));
+        }
+
+        let yes = ask(&cluster, "m1", &["--lock=1h", &wait]).succeeds().await;
+        assert!(must(&ports, "lease list").contains(&format!("{reserved:016x}")));
+        let keys = must(&ports, "get --prefix quorate/maintenance/ --keys-only");
+        let key = keys.lines().find(|key| key.contains("/members/")).unwrap();
+        let value = client.get(key).await.unwrap().unwrap().value;
+        must(&ports, way_out(&yes));
+        client.put(key, value).await.unwrap();
+        ask(&cluster, "m2", &["--lock=1h", &wait]).succeeds().await;
+        assert!(!must(&ports, "lease list").contains(&format!("{reserved:016x}")));
     });
 }

@@ -2,14 +2,17 @@
 //! they share.
 
 mod certificates;
+mod identity;
 mod lock;
 mod replace;
 mod roll;
+mod slips;
 mod starts;
 mod verdict;
 
 use std::path::Path;
 use std::process::Command;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use launcher::Process;
 use pki::Leaf;
@@ -61,9 +64,14 @@ struct Ctl(Process);
 
 impl Ctl {
     fn start(cluster: &Cluster, args: &[&str]) -> Ctl {
+        Ctl::at(&endpoints(&cluster.client_ports()), args)
+    }
+
+    /// `endpoints` is the flag.
+    fn at(endpoints: &str, args: &[&str]) -> Ctl {
         let mut command = Command::new(binary());
         command.env_clear().env("PATH", std::env::var_os("PATH").unwrap_or_default());
-        command.args(["ctl", &endpoints(&cluster.client_ports()), "--dial-timeout=5s"]).args(args);
+        command.args(["ctl", endpoints, "--dial-timeout=5s"]).args(args);
         Ctl(Process::capture(&mut command))
     }
 
@@ -103,6 +111,23 @@ fn long_wait() -> String {
 async fn wait_proved(cluster: &Cluster) {
     let args = ["ok-to-stop", "m0", "--strict", "--stable-for=0s", &long_wait()];
     Ctl::start(cluster, &args).succeeds().await;
+}
+
+/// Prints the result of `try_seed` for the seeds that the variables `NAME_SEED`, `NAME_STATES` and
+/// `NAME_AT_ONCE` choose.
+fn try_seeds(name: &str, states: u64, try_seed: fn(u64) -> String) {
+    let first = seeded::seed(&format!("{name}_SEED")) % (1 << 32);
+    let end = first + seeded::env_number(&format!("{name}_STATES"), states);
+    let next = AtomicU64::new(first);
+    let work = || {
+        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
+        for seed in seeds.take_while(|seed| *seed < end) {
+            let named = std::thread::Builder::new().name(format!("{name}_SEED={seed}"));
+            println!("{}", named.spawn(move || try_seed(seed)).unwrap().join().unwrap());
+        }
+    };
+    let at_once = seeded::env_number(&format!("{name}_AT_ONCE"), 3);
+    std::thread::scope(|scope| (0..at_once).for_each(|_| drop(scope.spawn(work))));
 }
 
 #[test]

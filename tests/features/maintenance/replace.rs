@@ -62,7 +62,7 @@ fn the_leader_is_replaced_although_the_command_is_killed_after_each_step() {
 
         let mut first = replace(&cluster, &[]);
         first.prints("Added m3").await;
-        replace(&cluster, &[]).fails("another roll or replace is running").await;
+        replace(&cluster, &[]).fails("is running, and holds the lock").await;
         first.0.kill();
         // This one has to outwait the lease of the killed one.
         let second = replace(&cluster, &[]);

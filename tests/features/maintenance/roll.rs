@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use pki::Leaf;
 
+use super::lock::way_out;
 use super::{BRIEF, Ctl, light_load, with_peer_tls};
 use crate::features::migration::{enable_auth, etcd, must, start};
 use crate::kit::deck::Deck;
@@ -64,8 +65,10 @@ async fn there_and_back(release: &str, size: usize) {
             assert!(members.iter().all(|it| it.client_ur_ls.len() == 1), "{members:?}");
         }
         assert_eq!((log.matches(name).count(), turns.last()), (size, Some(&leader)), "{log}");
-        // etcd cannot probe its disks.
-        let is_expected = |line: &str| line.contains("Every disk completes a write");
+        // etcd cannot probe its disks, or tell which process it talks to.
+        let is_expected = |line: &str| {
+            line.contains("Every disk completes a write") || line.contains("its peers talk to")
+        };
         assert!(log.lines().all(|it| !it.contains("warning") || is_expected(it)), "{log}");
     }
     recorder.verify(&cluster, &all).await;
@@ -108,7 +111,9 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         super::wait_proved(&cluster).await;
         cluster.let_lead(0).await;
         let failing = Ctl::start(&cluster, &["member", "roll", BRIEF, "--", "false"]);
-        assert!(!failing.fails("has failed").await.contains("[2/3]"));
+        let log = failing.fails("has failed").await;
+        assert!(!log.contains("[2/3]"));
+        must(&cluster.client_ports(), way_out(&log));
 
         let script = "echo process $$; while kill -0 $PPID; do sleep 0.1; done; sleep 5";
         let hung = ["member", "roll", BRIEF, "--wait=5s", "--", "sh", "-c", script];
@@ -117,9 +122,14 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         assert!(!std::path::Path::new("/proc").join(process).exists(), "{log}");
         assert!(log.contains("other maintenance is locked out until m1"), "{log}");
 
-        let impatient = [BRIEF, "--wait=5s"];
+        // Only a roll that says where it goes on takes over the lock.
+        let (plain, turns) = roll(&mut cluster, &[BRIEF, "--wait=3s"], async |_, _| {}).await;
+        let log = plain.fails("give the --from and --last that it has printed").await;
+        assert!(turns.is_empty() && log.contains("lease revoke"), "{log}");
+        let impatient = [BRIEF, "--wait=5s", "--from=m1", "--last=m0"];
         let (idle, _) = roll(&mut cluster, &impatient, async |_, _| {}).await;
-        idle.fails("still runs its old process").await;
+        let log = idle.fails("still runs its old process").await;
+        assert!(log.contains("Taking over the lock for m1 from member roll"), "{log}");
 
         let (lost, turns) = roll(&mut cluster, &impatient, async |it, node| it.kill(node)).await;
         let log = lost.fails(&format!("--from m{} --last m0", turns[0])).await;
@@ -159,6 +169,8 @@ fn it_names_a_wrong_member_that_has_stopped_and_fails_if_the_members_change() {
         assert!(!log.contains("repair m1"), "{log}");
 
         cluster.heal();
+        cluster.wait_ready().await;
+        must(&cluster.client_ports(), way_out(&log));
         let (changed, turns) = roll(&mut cluster, &[BRIEF], async |cluster, node| {
             let id = cluster.id(2).await;
             let removal =

@@ -4,7 +4,6 @@
 //! The test tries `VERDICT_STATES` states, starting at seed `VERDICT_SEED`, and runs
 //! `VERDICT_AT_ONCE` of them in parallel.
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use pki::{Authority, Leaf};
@@ -294,19 +293,7 @@ async fn try_state(seed: u64) -> String {
 #[test]
 fn a_yes_never_costs_the_quorum_a_member_or_data_and_a_sound_cluster_gets_one() {
     needs::require!(Slow);
-    let first = seeded::seed("VERDICT_SEED") % (1 << 32);
-    let (next, end) = (AtomicU64::new(first), first + seeded::env_number("VERDICT_STATES", 11));
-    let work = || {
-        let seeds = std::iter::repeat_with(|| next.fetch_add(1, Ordering::Relaxed));
-        for seed in seeds.take_while(|seed| *seed < end) {
-            let named = std::thread::Builder::new().name(format!("VERDICT_SEED={seed}"));
-            let state = named.spawn(move || rig::run(try_state(seed))).unwrap();
-            println!("{}", state.join().unwrap());
-        }
-    };
-    std::thread::scope(|scope| {
-        (0..seeded::env_number("VERDICT_AT_ONCE", 3)).for_each(|_| drop(scope.spawn(work)));
-    });
+    super::try_seeds("VERDICT", 11, |seed| rig::run(try_state(seed)));
 }
 
 #[test]

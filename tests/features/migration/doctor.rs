@@ -39,7 +39,11 @@ fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
             let before = cluster.client(0).status().await.unwrap();
             let report = doctor(first, "--hash --prefixes");
             assert_eq!(report["problems"], json!([]), "{program:?}");
-            assert_eq!(report["health"]["verdict"], "proved", "{report:#}");
+            for proof in report["health"]["proofs"].as_array().unwrap() {
+                let is_beyond_etcd = program.is_some() && proof["claim"] == "identity";
+                let verdict = if is_beyond_etcd { "unknown" } else { "proved" };
+                assert_eq!(proof["verdict"], verdict, "{report:#}");
+            }
             assert_eq!(report["health"]["mayStop"], 1);
             assert_eq!(report["largestPrefixes"][0]["prefix"], "/app/conf/");
             assert!(report["notes"][0].as_str().unwrap().starts_with("The hashes are equal"));
@@ -158,8 +162,8 @@ fn what_is_unknown_has_its_own_last_line_and_fails_only_with_strict() {
         let metrics = format!("http://{}", free_address());
         let http = format!("--listen-client-http-urls=http://{}", free_address());
         let flags = [&*http, &format!("--listen-metrics-urls={metrics}")];
-        let options = Options { binary: Some(etcd), ..Options::default() }.with(&flags);
-        let cluster = Cluster::start(Program::Quorate, 1, options).await;
+        let options = Options { binary: Some(etcd), is_direct: true, ..Options::default() };
+        let cluster = Cluster::start(Program::Quorate, 1, options.with(&flags)).await;
         let ports = &cluster.client_ports();
         let blind = must(ports, "doctor");
         assert!(blind.lines().last().unwrap().starts_with("UNKNOWN"), "{blind}");

@@ -219,6 +219,7 @@ impl Start {
         let links = context::Dependencies {
             cluster_id: shared.cluster_id,
             local: shared.member_id,
+            process: Default::default(),
             own_urls: vec![self.url.clone()],
             dialer: self.dialer.clone(),
             announcement: if self.announces {

@@ -1,5 +1,4 @@
-//! Leases without keys, in which the maintenance commands leave notes for each other. They are
-//! replicated and expire, etcd has them, and they change no revision. The ID is the whole note.
+//! The calls on leases that the maintenance commands make.
 
 use std::time::Duration;
 
@@ -15,16 +14,17 @@ pub fn id(note: &str) -> i64 {
     i64::from_be_bytes(*first) & i64::MAX
 }
 
-/// Returns the time that a lease has left, or `None` if there is no such lease.
-pub async fn remaining(client: &Client, id: i64) -> Result<Option<Duration>, ClientError> {
+/// Returns the seconds that a lease has left, or `None` if there is no such lease.
+pub async fn remaining(client: &Client, id: i64) -> Result<Option<u64>, ClientError> {
     let request = pb::LeaseTimeToLiveRequest { id, keys: false };
     let lease = client.call(methods::LEASE_TIME_TO_LIVE, &request).await?;
-    Ok(u64::try_from(lease.ttl).ok().map(Duration::from_secs))
+    Ok(u64::try_from(lease.ttl).ok())
 }
 
-pub async fn grant(client: &Client, id: i64, ttl: Duration) -> Result<(), ClientError> {
+/// Grants the lease `id`, or for 0 one whose ID the cluster chooses. Returns its ID.
+pub async fn grant(client: &Client, id: i64, ttl: Duration) -> Result<i64, ClientError> {
     let ttl = ttl.as_secs_f64().ceil() as i64;
-    client.call(methods::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await.map(drop)
+    Ok(client.call(methods::LEASE_GRANT, &pb::LeaseGrantRequest { id, ttl }).await?.id)
 }
 
 /// Revokes a lease, if it exists.

@@ -3,6 +3,9 @@
 //! The console polls the survey, so no call writes to the raft log, and each call times out without
 //! a quorum.
 
+mod identity;
+mod latency;
+
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use futures_util::future::{join_all, select_ok};
@@ -10,6 +13,7 @@ use quorate_client::methods;
 use quorate_proto::{PROBE_DISKS, etcdserverpb as pb, quoratepb};
 use tokio::time::{sleep, timeout};
 
+pub use self::latency::Answering;
 use crate::Id;
 use crate::access::{Access, Mode};
 use crate::connections::{MetricsPage, Server};
@@ -33,28 +37,54 @@ pub async fn overview(access: &Access) -> Result<Cluster, Error> {
 /// instant, so an election or a restart briefly looks like a disagreement. A caller that
 /// grants the full [`GRACE`] also waits until a doubtful gauge of etcd is confirmed or corrected.
 pub async fn settled(access: &Access, grace: Duration) -> Result<(Roster, Cluster), Error> {
-    let mut first_end = None;
+    let (mut roster, mut cluster) = after(access, &Answering::default(), Duration::ZERO).await?;
+    // A first call may be slow because it connects and logs in. So one slow answer only starts a
+    // watch, which the next ends.
+    let (first_end, was_slow) = (Instant::now(), cluster.slow_members().next().is_some());
     loop {
-        let roster = Roster::read(access).await?;
-        let cluster = survey(access, &roster).await;
-        let waited = first_end.map_or(Duration::ZERO, |end: Instant| end.elapsed());
+        let waited = first_end.elapsed();
         let is_measuring = cluster.is_undecided && grace >= GRACE && waited < MEASURING_MAX;
-        if !is_measuring && (!cluster.health.may_be_momentary() || waited >= grace) {
+        let is_doubtful = was_slow || cluster.health.may_be_momentary();
+        if !is_measuring && (!is_doubtful || waited >= grace) {
             return Ok((roster, cluster));
         }
-        first_end.get_or_insert_with(Instant::now);
-        sleep(SETTLE_PAUSE).await;
+        (roster, cluster) = after(access, &Answering::of(&cluster), SETTLE_PAUSE).await?;
+        if cluster.slow_members().next().is_some() {
+            return Ok((roster, cluster));
+        }
     }
 }
 
-/// Surveys the cluster once. The result lists the members in the order of `roster`.
+/// Surveys the cluster once, after `pause`. The answers of `earlier` are timed from now on.
+pub(crate) async fn after(
+    access: &Access,
+    earlier: &Answering,
+    pause: Duration,
+) -> Result<(Roster, Cluster), Error> {
+    let work = async {
+        sleep(pause).await;
+        let roster = Roster::read(access).await?;
+        let cluster = survey(access, &roster).await;
+        Ok::<_, Error>((roster, cluster))
+    };
+    let (found, times) = earlier.timed_during(access, work).await;
+    let (roster, mut cluster) = found?;
+    for member in &mut cluster.members {
+        let own = times.iter().filter(|(id, _)| *id == member.id);
+        member.slowest = own.map(|(_, time)| *time).fold(member.slowest, Duration::max);
+    }
+    cluster.judge();
+    Ok((roster, cluster))
+}
+
+/// The result lists the members in the order of `roster`, and is not judged yet.
 async fn survey(access: &Access, roster: &Roster) -> Cluster {
-    let mut found = join_all(roster.members.iter().map(|listed| find(access, listed))).await;
+    let found = join_all(roster.members.iter().map(|listed| find(access, listed))).await;
     let statuses = found.iter().filter_map(|it| it.member.status.as_ref());
     let committed = statuses.map(|status| status.raft_index).max().unwrap_or(0);
-    let learners = found.iter_mut().filter(|it| it.member.learner);
-    join_all(learners.map(|learner| wait_for_learner(access, learner, committed))).await;
     let mut members = Vec::from_iter(found.into_iter().map(|it| it.member));
+    let learners = members.iter_mut().filter(|it| it.learner);
+    join_all(learners.map(|learner| wait_for_learner(access, learner, committed))).await;
     let is_undecided = match &access.peers {
         Ok(peers) => judge_links(&mut members, &mut peers.connections.traffic.lock()),
         Err(_) => judge_links(&mut members, &mut Traffic::default()),
@@ -75,18 +105,17 @@ async fn survey(access: &Access, roster: &Roster) -> Cluster {
         }),
         is_undecided,
     };
-    cluster.judge();
+    identity::examine(access, &mut cluster).await;
     cluster
 }
 
-struct Found<'a> {
+struct Found {
     member: Member,
-    server: Option<&'a Server>,
     /// Whether a response came from another member, as can happen behind a load balancer.
     is_misdirected: bool,
 }
 
-async fn find<'a>(access: &Access, listed: &'a Listed) -> Found<'a> {
+async fn find(access: &Access, listed: &Listed) -> Found {
     let found = examine(access, listed, listed.servers.as_deref()).await;
     if !found.is_misdirected || listed.fallback.is_empty() {
         return found;
@@ -118,11 +147,7 @@ async fn status(access: &Access, server: &Server, id: Id) -> Result<pb::StatusRe
     Ok(reply)
 }
 
-async fn examine<'a>(
-    access: &Access,
-    listed: &Listed,
-    servers: Result<&'a [Server], &Error>,
-) -> Found<'a> {
+async fn examine(access: &Access, listed: &Listed, servers: Result<&[Server], &Error>) -> Found {
     let mut member = Member {
         id: Id(listed.member.id),
         name: listed.member.name.clone(),
@@ -135,15 +160,16 @@ async fn examine<'a>(
         metrics: None,
         endpoint: None,
         view: None,
+        server: None,
+        slowest: listed.took,
+        is_at_peer_url: false,
     };
     let asked = match servers {
         Ok(servers) => ask(access, servers, &mut member).await,
         Err(error) => Err(Miss::Failed(error.clone())),
     };
     let is_misdirected = match asked {
-        Ok((server, is_misdirected)) => {
-            return Found { member, server: Some(server), is_misdirected };
-        }
+        Ok(is_misdirected) => is_misdirected,
         Err(Miss::Other(header)) => {
             member.view = Some(View { cluster: Id(header.cluster_id), members: None });
             member.state = State::Unknown;
@@ -157,25 +183,29 @@ async fn examine<'a>(
             false
         }
     };
-    Found { member, server: None, is_misdirected }
+    Found { member, is_misdirected }
 }
 
-/// Fills in `member` from the first of `servers` that responds with its ID. Returns that server,
-/// and whether its metrics came from a different server.
+/// Fills in `member` from the first of `servers` that responds with its ID. Returns whether its
+/// metrics came from a different server.
 async fn ask<'a>(
     access: &Access,
     servers: &'a [Server],
     member: &mut Member,
-) -> Result<(&'a Server, bool), Miss> {
+) -> Result<bool, Miss> {
     let id = member.id;
     let first = |server: &'a Server| {
         Box::pin(async move { status(access, server, id).await.map(|reply| (reply, server)) })
     };
+    let began = Instant::now();
     let ((before, server), _) = select_ok(Vec::from_iter(servers.iter().map(first))).await?;
     let started = Instant::now();
     let reply = status(access, server, id).await?;
-    let latency_ms = started.elapsed().as_secs_f64() * 1000.0;
+    let replied = Instant::now();
     let after = status(access, server, id).await?;
+    let latency_ms = (replied - started).as_secs_f64() * 1000.0;
+    let times = [started - began, replied - started, replied.elapsed()];
+    member.slowest = times.into_iter().fold(member.slowest, Duration::max);
     // The metrics are read only after the member has accepted the user's credentials.
     let (proved, metrics) =
         tokio::join!(prove(access, server, id, &after), scrape(access, server, id));
@@ -188,6 +218,7 @@ async fn ask<'a>(
     let header = reply.header.unwrap_or_default();
     let quota = member.metrics.as_ref().and_then(|metrics| metrics.signs.quota);
     member.endpoint = server.client.endpoints().next().cloned();
+    member.server = Some(server.clone());
     member.view = Some(view_of(header, list.as_deref()));
     member.status = Some(Status {
         version: reply.version,
@@ -209,8 +240,10 @@ async fn ask<'a>(
             after.raft_index.max(after.raft_applied_index),
         ),
         progress,
+        stays_at: None,
+        peer_urls: list.map(|all| all.into_iter().flat_map(|it| it.peer_ur_ls).collect()),
     });
-    Ok((server, is_misdirected))
+    Ok(is_misdirected)
 }
 
 /// Checks that a voter has caught up with a linearizable call, which it answers only after applying
@@ -253,9 +286,9 @@ async fn prove(
 
 /// Waits for a learner to apply up to the others' commit index, because a learner serves no
 /// linearizable calls.
-async fn wait_for_learner(access: &Access, learner: &mut Found<'_>, committed: u64) {
-    let id = learner.member.id;
-    let (Some(server), Some(own)) = (learner.server, &mut learner.member.status) else { return };
+async fn wait_for_learner(access: &Access, learner: &mut Member, committed: u64) {
+    let id = learner.id;
+    let (Some(server), Some(own)) = (&learner.server, &mut learner.status) else { return };
     let mut applied = own.applied_index;
     let reached = async {
         while applied < committed {
@@ -309,22 +342,27 @@ async fn read_page(access: &Access, page: &MetricsPage, id: Id) -> Result<Metric
     own_metrics(&text.map_err(NoMetrics::Failed)?, id)
 }
 
-/// Fetches the metrics of a member whose client URL serves no HTTP, through Quorate's gRPC call or
-/// the user's metrics URLs.
-async fn scrape_elsewhere(access: &Access, server: &Server, id: Id) -> Option<Metrics> {
+/// Fetches the metrics at the server's own address. If that serves no HTTP, Quorate has a call.
+async fn scrape_at(access: &Access, server: &Server, id: Id) -> Result<Metrics, NoMetrics> {
+    let why = match read_page(access, &server.metrics, id).await {
+        Ok(metrics) => return Ok(metrics),
+        Err(why) => why,
+    };
     let call = server.client.call(methods::METRICS, &quoratepb::MetricsRequest {});
-    if let Ok(reply) = in_time(access, call).await {
-        return own_metrics(&reply.text, id).ok();
-    }
+    in_time(access, call).await.ok().and_then(|reply| own_metrics(&reply.text, id).ok()).ok_or(why)
+}
+
+/// Fetches the metrics at the user's metrics URLs.
+async fn scrape_elsewhere(access: &Access, id: Id) -> Option<Metrics> {
     let pages = access.peers.as_ref().ok()?.connections.metrics_pages();
     let reads = Vec::from_iter(pages.iter().map(|page| Box::pin(read_page(access, page, id))));
     if reads.is_empty() { None } else { Some(select_ok(reads).await.ok()?.0) }
 }
 
 async fn scrape(access: &Access, server: &Server, id: Id) -> Result<Metrics, NoMetrics> {
-    let mut metrics = match read_page(access, &server.metrics, id).await {
+    let mut metrics = match scrape_at(access, server, id).await {
         Ok(metrics) => metrics,
-        Err(why) => scrape_elsewhere(access, server, id).await.ok_or(why)?,
+        Err(why) => scrape_elsewhere(access, id).await.ok_or(why)?,
     };
     // etcd has no metric for certificate expiry, so take the expiry from the TLS connection.
     if metrics.certificates.is_empty()
