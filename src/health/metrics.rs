@@ -75,6 +75,8 @@ pub(super) struct Signs {
     pub election: Option<Duration>,
     /// The peers that the member is connected to.
     pub connected: Vec<Id>,
+    /// One of these peers counts as connected, but its heartbeats do not arrive.
+    pub unheard: Vec<Id>,
     pub traffic: Option<traffic::Sample>,
     /// Whether the last test handshake with each peer succeeded. etcd and release 0.4.0 do not
     /// report this.
@@ -418,6 +420,7 @@ impl Metrics {
                 connected: labels("etcd_network_active_peers", "Remote")
                     .filter_map(Id::parse)
                     .collect(),
+                unheard: Vec::new(),
                 traffic: Some(traffic::Sample::read(&page)),
                 reconnectable: reconnectable.collect(),
                 invalid: invalid.collect(),

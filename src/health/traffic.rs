@@ -6,6 +6,8 @@
 //!
 //! Sent bytes alone prove no connection: while packets are dropped, the kernel accepts heartbeats
 //! for minutes. Received bytes do, but etcd counts the heartbeats of all peers under the ID 0.
+//!
+//! etcd 3.6 also keeps a stream on which nothing arrives, so its gauge stays at 1 behind a cut.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -21,6 +23,8 @@ const SILENCE: Duration = Duration::from_secs(4);
 const RECENT: Duration = Duration::from_secs(3);
 /// Three heartbeats take exactly this long, so samples that far apart count as many of each peer.
 const ALIGNED: Duration = Duration::from_secs(5);
+/// How late a heartbeat may be on a busy machine.
+const JITTER: Duration = Duration::from_millis(500);
 const KEPT: Duration = Duration::from_secs(30);
 const SAMPLES_MAX: usize = 256;
 const HEARTBEATS: Id = Id(0);
@@ -113,6 +117,21 @@ impl History {
         let mut recent = self.0.iter().filter(|it| last.at - it.at <= RECENT);
         recent.any(|later| self.0.iter().any(|earlier| proves(earlier, later)))
     }
+
+    /// Returns the other followers among `peers`, if the heartbeats of one peer are missing. The
+    /// reasoning is that of `hears_all`.
+    fn unheard(&self, peers: &[Id]) -> Option<Vec<Id>> {
+        let (last, count) = (self.0.back()?, peers.len() as u32);
+        let mut earlier = self.0.iter().filter(|it| last.at - it.at >= HEARTBEAT * count + JITTER);
+        earlier.find_map(|earlier| {
+            let is_quiet = |peer: &Id| last.received_since(earlier, *peer) == 0.0;
+            let followers = Vec::from_iter(peers.iter().copied().filter(is_quiet));
+            let sent = followers.iter().map(|peer| last.sent_since(earlier, *peer));
+            let of_one = sent.filter(|bytes| *bytes > 0.0).reduce(f64::min)?;
+            let heard = last.received_since(earlier, HEARTBEATS);
+            (heard <= of_one * f64::from(count - 1)).then_some(followers)
+        })
+    }
 }
 
 /// The histories of the members that run etcd. Quorate's gauge needs no correction.
@@ -151,6 +170,23 @@ impl Traffic {
             connected.retain(|peer| !(silent.contains(peer) && history.sends_nothing_to(*peer)));
             is_undecided |=
                 history.span() < SILENCE && connected.iter().any(|peer| silent.contains(peer));
+        }
+        is_undecided
+    }
+
+    /// Notes the followers of etcd 3.6 that miss heartbeats. Returns whether more samples could
+    /// show another.
+    pub fn note_unheard(&self, members: &mut [Member]) -> bool {
+        let (answering, mut is_undecided) = (ids(members, |state| state == State::Up), false);
+        for member in members.iter_mut().filter(|_| answering.len() > 2) {
+            let is_affected = member.api_version().is_some_and(|it| it.starts_with("3.6."));
+            let history = self.0.get(&member.id).filter(|_| is_affected);
+            let (Some(history), Some(metrics)) = (history, &mut member.metrics) else { continue };
+            let peers = Vec::from_iter(answering.iter().copied().filter(|id| *id != member.id));
+            metrics.signs.unheard = history.unheard(&peers).unwrap_or_default();
+            // For a while, another peer can make up for the missing one by its phase.
+            is_undecided |= metrics.signs.unheard.is_empty()
+                && history.span() < HEARTBEAT * (peers.len() as u32 + 1) + JITTER;
         }
         is_undecided
     }
@@ -199,6 +235,20 @@ mod tests {
     /// `phase` seconds later than those of the one before. Returns for each survey whether the last
     /// member counts as connected, and whether that is undecided.
     fn surveys(size: u64, own: u64, phase: f64, link: Link) -> Vec<(bool, bool)> {
+        surveys_by(size, own, phase, link, |traffic, members| {
+            let is_undecided = traffic.drop_dead(members) | traffic.add_alive(members);
+            let signs = &members[own as usize - 1].metrics.as_ref().unwrap().signs;
+            (signs.connected.contains(&Id(size)), is_undecided)
+        })
+    }
+
+    fn surveys_by<T>(
+        size: u64,
+        own: u64,
+        phase: f64,
+        link: Link,
+        judge: impl Fn(&Traffic, &mut [Member]) -> T,
+    ) -> Vec<T> {
         let (mut traffic, began) = (Traffic::default(), Instant::now());
         let survey = |second: u64| {
             let time = second as f64;
@@ -226,9 +276,7 @@ mod tests {
                 members[size as usize - 1].state = State::Down;
             }
             traffic.record(&members);
-            let is_undecided = traffic.drop_dead(&mut members) | traffic.add_alive(&mut members);
-            let signs = &members[own as usize - 1].metrics.as_ref().unwrap().signs;
-            (signs.connected.contains(&Id(size)), is_undecided)
+            judge(&traffic, &mut members)
         };
         (0..40).map(survey).collect()
     }
@@ -255,6 +303,25 @@ mod tests {
     fn bytes_in_one_direction_prove_no_connection() {
         assert_judged(Link { gauge: 0, sends: true, receives: false, answers: true }, false);
         assert_judged(Link { gauge: 0, sends: false, receives: true, answers: true }, false);
+    }
+
+    #[test]
+    fn a_follower_of_etcd_3_6_that_misses_the_heartbeats_of_another_is_noticed() {
+        for (size, receives) in [(3, true), (3, false), (5, true), (5, false)] {
+            for phase in (0..17).map(|tenths| f64::from(tenths) / 10.0) {
+                let link = Link { gauge: 1, sends: true, receives, answers: true };
+                let found = surveys_by(size, 2, phase, link, |traffic, members| {
+                    members[1].status.as_mut().unwrap().version = "3.6.14".to_owned();
+                    traffic.note_unheard(members);
+                    members[1].metrics.as_ref().unwrap().signs.unheard.contains(&Id(size))
+                });
+                let first = found.iter().position(|is_noticed| *is_noticed);
+                assert_eq!(
+                    first.map(|at| at <= 2 * size as usize + 1),
+                    (!receives).then_some(true)
+                );
+            }
+        }
     }
 
     #[test]

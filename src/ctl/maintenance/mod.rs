@@ -11,6 +11,7 @@ pub mod replace;
 pub mod roll;
 
 use quorate_client::{Endpoint, ServerError, methods};
+use quorate_health::verdict::{Claim, Proof, Verdict};
 use quorate_health::{Cluster, Id, Member};
 use quorate_proto::etcdserverpb as pb;
 
@@ -52,8 +53,13 @@ fn lookup<'a>(
 
 fn unknown_member(cluster: &Cluster, word: &str) -> Failure {
     let known = cluster.members.iter().map(|member| format!("{:?} ({})", member.name, member.id));
-    Failure::arguments(format!("the cluster has no member {word:?}"))
-        .hint(format!("its members are {}", Vec::from_iter(known).join(", ")))
+    let mut hint = format!("its members are {}", Vec::from_iter(known).join(", "));
+    let is_split =
+        |proof: &Proof| (proof.claim, proof.verdict) == (Claim::Identity, Verdict::Refuted);
+    if cluster.health.proofs.iter().any(is_split) {
+        hint += ". The endpoints are not one cluster: see `doctor`";
+    }
+    Failure::arguments(format!("the cluster has no member {word:?}")).hint(hint)
 }
 
 fn find<'a>(cluster: &'a Cluster, word: &str) -> Result<&'a Member, Failure> {
@@ -74,7 +80,7 @@ async fn check_root(observer: &Observer, cluster: &Cluster) -> Result<(), Failur
     match client.call(methods::USER_LIST, &pb::AuthUserListRequest {}).await {
         Err(failed) if failed.error.is(ServerError::PermissionDenied) => {
             Err(refusal("this command needs a user with the role root")
-                .hint("give --user or --cert"))
+                .hint("give --user or --cert of such a user"))
         }
         _ => Ok(()),
     }

@@ -117,7 +117,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     roll.lock.release().await;
     done.map_err(|failure| {
         let hints = Vec::from_iter(failure.hint.clone().into_iter().chain(roll.advice(&cluster)));
-        failure.hint(hints.join("\n"))
+        if hints.is_empty() { failure } else { failure.hint(hints.join("\n")) }
     })?;
     say("Done: all members are sound.".to_owned())
 }
@@ -197,6 +197,11 @@ impl Roll<'_> {
         let (Some(&id), Some(&last)) = (self.left.first(), self.left.last()) else {
             return Vec::new();
         };
+        // With `--from`, a roll that has done nothing would take over the lock of another.
+        if !self.has_begun && self.resumes_at.is_none() && self.left.len() == cluster.members.len()
+        {
+            return Vec::new();
+        }
         let (from, last) = (argument(cluster, id), argument(cluster, last));
         let down = format!(
             "the command for {from} had begun: if {from} is down, start it first, because a roll \
@@ -233,8 +238,11 @@ impl Roll<'_> {
             let obstacles = match self.lock.of_others(&self.observer, &cluster).await? {
                 Ok(held) => match &held[..] {
                     [] => return Ok(cluster),
-                    [only] if self.resumes_at == Some(id) && only.is_of_roll_at(id) => {
-                        self.announce_takeover(only)?;
+                    [first, ..]
+                        if self.resumes_at == Some(id)
+                            && held.iter().all(|it| it.is_of_roll_at(id)) =>
+                    {
+                        self.announce_takeover(first)?;
                         return Ok(cluster);
                     }
                     _ => Vec::from_iter(held.iter().map(describe)),

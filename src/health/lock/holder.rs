@@ -1,7 +1,8 @@
 //! Takes the lock for a running command, and makes reservations under it.
 //!
 //! **Invariants**:
-//! - The cluster chooses each lease's ID, so a late renewal or revoke touches no other holder.
+//! - The cluster chooses each lease's ID, so a late renewal or revoke touches no other holder. A
+//!   late revoke of a lease in `legacy.rs` can make the next holder stop, but never go on.
 //! - A holder asks the cluster whether it still holds the lock. No clock of its own is involved.
 //! - A reservation is written by a transaction that makes this check. Its holder judges the
 //!   members by a survey that began after it took the lock.
@@ -93,19 +94,26 @@ impl Holder {
         transact(client, vec![has_lease(key, self.lease)], vec![mark]).await
     }
 
-    fn conditions(&self) -> Vec<pb::Compare> {
-        vec![has_lease(self.keys.key(COMMAND), self.lease), legacy::is_excluded(&self.keys)]
+    /// Returns the keys that this command needs, each with its lease.
+    fn held(&self) -> [(String, i64); 2] {
+        [(self.keys.key(COMMAND), self.lease), legacy::exclusion_mark(&self.keys)]
     }
 
-    /// Checks that the lock is still this command's. This writes nothing, so NOSPACE allows it.
+    fn conditions(&self) -> Vec<pb::Compare> {
+        self.held().map(|(key, lease)| has_lease(key, lease)).into()
+    }
+
+    /// Checks that the lock is still this command's. This is a plain read, because an older etcd
+    /// refuses all transactions under NOSPACE.
     ///
     /// # Errors
     /// If it is not, or if that cannot be read.
     pub async fn check(&self, client: &Client) -> Result<(), NotHeld> {
-        // A transaction with a read that is not serializable is linearizable.
-        let read = pb::RangeRequest { key: self.keys.key(COMMAND).into(), ..Default::default() };
-        let read = pb::RequestOp { request: Some(pb::request_op::Request::RequestRange(read)) };
-        transact(client, self.conditions(), vec![read]).await
+        let found = self.keys.read(client).await?;
+        let is_there = |(key, lease): &(String, i64)| {
+            found.iter().any(|kv| kv.key == key.as_bytes() && kv.lease == *lease)
+        };
+        if self.held().iter().all(is_there) { Ok(()) } else { Err(NotHeld::Lost) }
     }
 
     /// Reserves `member` for `ttl`, in place of an earlier reservation.
@@ -136,6 +144,10 @@ impl Holder {
         };
         if let Err(not_held) = written.await {
             leases::revoke(client, lease).await.ok();
+            // Without the lock, those with fixed IDs may be another command's by now.
+            if self.check(client).await.is_ok() {
+                legacy::revoke(client, &holding, member.id).await.ok();
+            }
             return Err(not_held);
         }
         Ok(holding)

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{CallError, Client, ClientError, ServerError, methods};
+use quorate_client::{Client, ClientError, ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 
 /// Returns the ID of the lease that stands for `note`. Other releases look for the same ID, so the
@@ -36,10 +36,10 @@ pub async fn revoke(client: &Client, id: i64) -> Result<(), ClientError> {
 }
 
 /// Renews a lease. Returns its new TTL, or 0 if it has expired.
-pub async fn renew(client: &Client, id: i64) -> Result<i64, CallError> {
-    let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.map_err(|it| it.error)?;
-    stream.send_message(&pb::LeaseKeepAliveRequest { id })?;
-    Ok(stream.message().await?.ok_or(CallError::Ended)?.ttl.max(0))
+pub async fn renew(client: &Client, id: i64) -> Result<i64, ClientError> {
+    // Unlike a plain stream, this logs in again if the token is no longer valid.
+    let request = pb::LeaseKeepAliveRequest { id };
+    Ok(client.open(methods::LEASE_KEEP_ALIVE, &request, |_| false).await?.1.ttl.max(0))
 }
 
 #[cfg(test)]

@@ -14,7 +14,7 @@ use quorate_client::{Client, ClientError, ServerError, methods};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;
 
-use super::{Holding, Keys, Lock, NotHeld, OK_TO_STOP, ROLL, Record, has_lease, leases, put};
+use super::{Holding, Keys, Lock, NotHeld, OK_TO_STOP, ROLL, Record, leases, put};
 use crate::{Cluster, Id, Member};
 
 /// "quorate" in ASCII.
@@ -77,9 +77,27 @@ pub(super) async fn exclude(
     }
 }
 
-/// The condition that the exclusion is still the one that a holder has granted.
-pub(super) fn is_excluded(keys: &Keys) -> pb::Compare {
-    has_lease(mark_key(keys, EXCLUSION), EXCLUSION)
+/// Returns the key that exists while the exclusion is the one that a holder has granted, with its
+/// lease.
+pub(super) fn exclusion_mark(keys: &Keys) -> (String, i64) {
+    (mark_key(keys, EXCLUSION), EXCLUSION)
+}
+
+/// Revokes the leases that stand in the place of those for `holding`.
+pub(super) async fn revoke(
+    client: &Client,
+    holding: &Holding,
+    member: Id,
+) -> Result<(), ClientError> {
+    let reserved = reservation(&holding.record.command, member);
+    for lease in
+        [reserved, process(reserved, None), process(reserved, holding.record.process.start)]
+    {
+        if leases::remaining(client, lease).await?.is_some() {
+            leases::revoke(client, lease).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Grants the leases for `holding`, in place of earlier ones. Returns their marks.
@@ -92,11 +110,7 @@ pub(super) async fn reserve(
 ) -> Result<Vec<pb::RequestOp>, ClientError> {
     let reserved = reservation(&holding.record.command, member);
     let running = process(reserved, holding.record.process.start);
-    for lease in [reserved, process(reserved, None), running] {
-        if leases::remaining(client, lease).await?.is_some() {
-            leases::revoke(client, lease).await?;
-        }
-    }
+    revoke(client, holding, member).await?;
     leases::grant(client, running, ttl.saturating_add(MARGIN)).await?;
     leases::grant(client, reserved, ttl).await?;
     Ok([running, reserved].map(|lease| mark(keys, lease, holding.lease())).into())

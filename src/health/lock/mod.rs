@@ -19,6 +19,7 @@ use jiff::Timestamp;
 use quorate_client::{Client, ClientError, Malformed, methods};
 use quorate_flags::duration::GoDuration;
 use quorate_proto::etcdserverpb as pb;
+use quorate_proto::mvccpb::KeyValue;
 use serde::{Deserialize, Serialize};
 
 pub use self::holder::{Holder, NotHeld};
@@ -48,9 +49,17 @@ impl Keys {
         format!("{}{rest}", self.0)
     }
 
-    fn all(&self) -> pb::RangeRequest {
-        let end = format!("{}0", self.0.trim_end_matches('/'));
-        pb::RangeRequest { key: self.0.clone().into(), range_end: end.into(), ..Default::default() }
+    /// Reads all keys, linearizably.
+    async fn read(&self, client: &Client) -> Result<Vec<KeyValue>, ClientError> {
+        let (key, end) = (self.0.clone(), format!("{}0", self.0.trim_end_matches('/')));
+        let all = pb::RangeRequest { key: key.into(), range_end: end.into(), ..Default::default() };
+        let reply = client.call(methods::RANGE, &all).await?;
+        reply.kvs.iter().map(|pair| pair.parse()).collect::<Result<_, _>>().map_err(|_| {
+            ClientError {
+                endpoint: client.endpoints().next().expect("a client has an endpoint").clone(),
+                error: Malformed("a key-value pair cannot be decoded").into(),
+            }
+        })
     }
 }
 
@@ -104,6 +113,11 @@ impl Holding {
     pub fn way_out(&self) -> String {
         let condition = match &self.record.member {
             Some(name) => format!("if nothing will stop {name} any more"),
+            None if self.lease() == legacy::EXCLUSION => {
+                "wait for it, or interrupt it, because it would not notice a revoke. If no such \
+                 command runs"
+                    .to_owned()
+            }
             None => "wait for it, or interrupt it. If neither is possible".to_owned(),
         };
         format!("{condition}, run `lease revoke {:016x}`", self.lease.0)
@@ -146,12 +160,7 @@ impl Lock {
         is_sound: impl Fn(&Member) -> bool,
     ) -> Result<Self, ClientError> {
         let (keys, mut lock) = (Keys::of(cluster), Lock::default());
-        let reply = client.call(methods::RANGE, &keys.all()).await?;
-        let found = reply.kvs.iter().map(|pair| pair.parse()).collect::<Result<Vec<_>, _>>();
-        let mut found = found.map_err(|_| ClientError {
-            endpoint: client.endpoints().next().expect("a client has an endpoint").clone(),
-            error: Malformed("a key-value pair cannot be decoded").into(),
-        })?;
+        let mut found = keys.read(client).await?;
         // A key without a lease is a copy, by an import or a mirror. It would never end.
         found.retain(|kv| kv.lease != 0);
         for kv in &found {

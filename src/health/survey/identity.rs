@@ -1,5 +1,6 @@
 //! The calls that show whom a survey has asked, where the IDs in the responses cannot.
 
+use std::net::IpAddr;
 use std::time::Duration;
 
 use futures_util::future::join_all;
@@ -75,13 +76,23 @@ async fn follow_log(access: &Access, member: &mut Member, committed: u64) {
     own.stays_at = index.await.filter(|index| *index < committed);
 }
 
+fn is_loopback(url: &str) -> bool {
+    let uri = url.parse::<http::Uri>().ok();
+    let host = uri.as_ref().and_then(http::Uri::host).unwrap_or_default().trim_matches(['[', ']']);
+    host == "localhost" || host.parse::<IpAddr>().is_ok_and(|address| address.is_loopback())
+}
+
 /// Dials the peer URLs of a member that has no peers, and does not report its settings.
 async fn is_at_peer_url(access: &Access, member: &Member, cluster: Id) -> bool {
     let (Ok(peers), Some(_)) = (&access.peers, &member.status) else { return false };
     if member.configured_peer_urls().is_some() {
         return false;
     }
+    // A restore stores `localhost` by default. That answers on the member's own host, but would not
+    // for a member that joins from elsewhere.
+    let is_local_only = member.client_urls.iter().all(|url| is_loopback(url));
     let urls = member.peer_urls.iter().filter(|url| url.starts_with("http"));
+    let urls = urls.filter(|url| is_local_only || !is_loopback(url));
     let dials = urls.filter_map(|url| url.parse().ok()).map(|url| async move {
         timeout(PEER_PATIENCE, peers.connections.cluster_at_peer_url(url)).await
     });

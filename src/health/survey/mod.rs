@@ -39,11 +39,13 @@ pub async fn overview(access: &Access) -> Result<Cluster, Error> {
 pub async fn settled(access: &Access, grace: Duration) -> Result<(Roster, Cluster), Error> {
     let (mut roster, mut cluster) = after(access, &Answering::default(), Duration::ZERO).await?;
     // A first call may be slow because it connects and logs in. So one slow answer only starts a
-    // watch, which the next ends.
+    // watch, which the next ends. The first survey may also have seen just the end of a stall, or
+    // a pause between two, so a full grace includes a second one.
     let (first_end, was_slow) = (Instant::now(), cluster.slow_members().next().is_some());
     loop {
         let waited = first_end.elapsed();
-        let is_measuring = cluster.is_undecided && grace >= GRACE && waited < MEASURING_MAX;
+        let is_measuring = grace >= GRACE
+            && (waited < SETTLE_PAUSE || cluster.is_undecided && waited < MEASURING_MAX);
         let is_doubtful = was_slow || cluster.health.may_be_momentary();
         if !is_measuring && (!is_doubtful || waited >= grace) {
             return Ok((roster, cluster));
@@ -216,6 +218,9 @@ async fn ask<'a>(
         Err(why) => member.note = Some(format!("its metrics cannot be read: {why}")),
     }
     let header = reply.header.unwrap_or_default();
+    // A member that lags may not have applied a `member update` yet.
+    let current = list.as_ref().filter(|_| matches!(progress, Progress::CaughtUp));
+    let peer_urls = current.map(|all| all.iter().flat_map(|it| it.peer_ur_ls.clone()).collect());
     let quota = member.metrics.as_ref().and_then(|metrics| metrics.signs.quota);
     member.endpoint = server.client.endpoints().next().cloned();
     member.server = Some(server.clone());
@@ -241,7 +246,7 @@ async fn ask<'a>(
         ),
         progress,
         stays_at: None,
-        peer_urls: list.map(|all| all.into_iter().flat_map(|it| it.peer_ur_ls).collect()),
+        peer_urls,
     });
     Ok(is_misdirected)
 }
@@ -385,7 +390,7 @@ fn judge_links(members: &mut [Member], traffic: &mut Traffic) -> bool {
     traffic.record(members);
     let may_drop = traffic.drop_dead(members);
     judge_by_peers(members);
-    traffic.add_alive(members) || may_drop
+    traffic.add_alive(members) | traffic.note_unheard(members) | may_drop
 }
 
 /// Uses the other members' peer connections to decide whether a member that the console cannot

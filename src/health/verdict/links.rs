@@ -31,6 +31,12 @@ pub(super) fn connections(cluster: &Cluster, evidence: &mut Evidence) {
             continue;
         };
         let missing = names(peers(cluster, member).filter(|it| !signs.connected.contains(&it.id)));
+        let unheard = names(peers(cluster, member).filter(|it| signs.unheard.contains(&it.id)));
+        let missing = match (missing.is_empty(), signs.unheard.len()) {
+            (true, 1) => unheard,
+            (true, 2..) => format!("one of {unheard}"),
+            _ => missing,
+        };
         if !missing.is_empty() {
             let problem = critical(
                 format!("{} has no connection to {missing}", member.called()),

@@ -44,7 +44,9 @@ fn peer_urls(cluster: &Cluster, member: &Member, evidence: &mut Evidence) {
         Some(configured) => {
             let configured = configured.join(",");
             let problem = warning(
-                format!("The stored peer URL of {name} is {stored}, not the configured {configured}"),
+                format!(
+                    "The stored peer URL of {name} is {stored}, not the configured {configured}"
+                ),
                 "Other members dial the stored one, also one that joins later. If the member has \
                  moved or was restored, store the configured one. Otherwise, correct its \
                  --initial-advertise-peer-urls.",
@@ -54,7 +56,10 @@ fn peer_urls(cluster: &Cluster, member: &Member, evidence: &mut Evidence) {
         }
         None if member.is_at_peer_url || cluster.members.iter().any(is_dialled_by) => {}
         None => evidence.unknown(format!(
-            "{name} does not report its settings, and was not reached at its stored peer URL {stored}"
+            "{name} does not report its settings, and was not reached at its stored peer URL \
+             {stored}. If other members could not reach it there either, none can join until \
+             `member update {}` corrects it",
+            member.id
         )),
     }
 }

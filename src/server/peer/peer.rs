@@ -76,6 +76,7 @@ pub struct StreamUp(pub StreamKind, pub ProcessId);
 #[rtype(result = "()")]
 pub struct StreamDown {
     pub kind: StreamKind,
+    pub url: Url,
     pub error: StreamError,
 }
 
@@ -240,7 +241,7 @@ impl Peer {
     }
 
     fn export_processes(&mut self) {
-        let acting = self.processes.acting(Instant::now());
+        let acting = self.processes.acting(Instant::now(), self.net.options.read_timeout);
         let (series, peer) = (&self.net.metrics.peer_process, self.id.to_string());
         for gone in self.exported.difference(&acting) {
             series.remove(&[&peer, &gone.to_string()]);
@@ -392,7 +393,7 @@ impl Actor for Peer {
     fn stopped(&mut self, _: &mut Self::Context) {
         self.end_sending();
         self.unreached(&"sending to it has ended");
-        self.processes.dialled(None);
+        self.processes.dialled(None, Instant::now());
         self.export_processes();
     }
 }
@@ -481,7 +482,7 @@ impl Handler<StreamUp> for Peer {
     type Result = ();
 
     fn handle(&mut self, StreamUp(kind, process): StreamUp, _: &mut Self::Context) {
-        self.processes.dialled(Some(process));
+        self.processes.dialled(Some(process), Instant::now());
         self.export_processes();
         let side = self.side(kind);
         side.up = true;
@@ -502,7 +503,7 @@ impl Handler<StreamUp> for Peer {
 impl Handler<StreamDown> for Peer {
     type Result = ();
 
-    fn handle(&mut self, StreamDown { kind, error }: StreamDown, _: &mut Self::Context) {
+    fn handle(&mut self, StreamDown { kind, url, error }: StreamDown, _: &mut Self::Context) {
         let (local, remote) = (self.net.local, self.id);
         let error = quorate_telemetry::logging::with_causes(&error);
         let side = self.side(kind);
@@ -521,6 +522,7 @@ impl Handler<StreamDown> for Peer {
                 "stream-reader-type" = kind.label(),
                 "local-member-id" = %local,
                 "remote-peer-id" = %remote,
+                "remote-peer-url" = %url,
                 %error,
                 "failed to dial remote peer"
             );
@@ -528,7 +530,7 @@ impl Handler<StreamDown> for Peer {
         }
         if !self.message.up && !self.msgapp.up {
             self.unreached(&error);
-            self.processes.dialled(None);
+            self.processes.dialled(None, Instant::now());
             self.export_processes();
             if !was_up && !std::mem::replace(&mut self.is_reported_down, true) {
                 self.net.raft.link.do_send(Link::Down(self.id));

@@ -36,32 +36,41 @@ pub(super) struct Processes {
     dialled: Option<ProcessId>,
     /// The process that has dialled last.
     attached: Option<ProcessId>,
-    /// Another process that has dialled while `dialled` answered. Two with one member ID keep
-    /// replacing each other's streams, so `attached` shows each only for a moment.
+    /// Whether `attached` has changed later than `dialled`, and when either has last changed.
+    changed: Option<(bool, Instant)>,
+    /// Two processes with one member ID keep replacing each other's streams, so `attached` shows
+    /// each only for a moment. This is the last one that `dialled` has replaced.
     rival: Option<(ProcessId, Instant)>,
 }
 
 impl Processes {
     /// Records who answers this member's dials, or `None` once both streams have ended.
-    pub fn dialled(&mut self, process: Option<ProcessId>) {
+    pub fn dialled(&mut self, process: Option<ProcessId>, now: Instant) {
         if self.dialled != process {
-            (self.dialled, self.rival) = (process, None);
+            (self.dialled, self.changed, self.rival) = (process, Some((false, now)), None);
         }
     }
 
     /// Records who has dialled this member, or `None` once both streams have ended.
     pub fn attached(&mut self, process: Option<ProcessId>, now: Instant) {
-        self.attached = process;
-        if let Some(new) = process.filter(|new| self.dialled.is_some_and(|it| it != *new)) {
-            self.rival = Some((new, now));
+        if self.attached == process {
+            return;
         }
+        // The process before a restart has attached earlier than the new one was dialled.
+        let has_intruded = self.changed.is_some_and(|(is_attached, _)| is_attached);
+        if let Some(other) = self.attached.filter(|_| has_intruded && process == self.dialled) {
+            self.rival = Some((other, now));
+        }
+        (self.attached, self.changed) = (process, Some((true, now)));
     }
 
     /// Returns the processes that act as the peer. It is empty while none can be dialled.
-    pub fn acting(&self, now: Instant) -> BTreeSet<ProcessId> {
+    /// `read_timeout` is how long the streams of a dead process can seem to be open.
+    pub fn acting(&self, now: Instant, read_timeout: Duration) -> BTreeSet<ProcessId> {
         let Some(dialled) = self.dialled else { return BTreeSet::new() };
-        let rival = self.rival.filter(|(_, at)| now - *at < RIVAL_FOR);
-        [dialled].into_iter().chain(self.attached).chain(rival.map(|(id, _)| id)).collect()
+        let is_settled = self.changed.is_some_and(|(_, at)| now - at > 2 * read_timeout);
+        let rival = self.rival.filter(|(_, at)| now - *at < RIVAL_FOR).map(|(id, _)| id);
+        [dialled].into_iter().chain(self.attached.filter(|_| is_settled)).chain(rival).collect()
     }
 }
 
@@ -71,25 +80,27 @@ mod tests {
 
     const OLD: Option<ProcessId> = Some(ProcessId(1));
     const NEW: Option<ProcessId> = Some(ProcessId(2));
+    const TIMEOUT: Duration = Duration::from_secs(5);
 
     fn connected(now: Instant) -> Processes {
         let mut processes = Processes::default();
+        processes.dialled(OLD, now);
         processes.attached(OLD, now);
-        processes.dialled(OLD);
         processes
     }
 
     #[test]
-    fn a_restart_leaves_one_process_in_either_order() {
+    fn a_restart_never_shows_two_processes() {
         let now = Instant::now();
         for dials_first in [false, true] {
             let mut processes = connected(now);
             processes.attached(if dials_first { NEW } else { OLD }, now);
-            processes.dialled(None);
-            assert!(processes.acting(now).is_empty());
-            processes.dialled(NEW);
+            assert_eq!(processes.acting(now + TIMEOUT, TIMEOUT), OLD.into_iter().collect());
+            processes.dialled(None, now);
+            assert!(processes.acting(now, TIMEOUT).is_empty());
+            processes.dialled(NEW, now);
             processes.attached(NEW, now);
-            assert_eq!(processes.acting(now), NEW.into_iter().collect());
+            assert_eq!(processes.acting(now, TIMEOUT), NEW.into_iter().collect());
         }
     }
 
@@ -98,8 +109,9 @@ mod tests {
         let now = Instant::now();
         let mut processes = connected(now);
         processes.attached(NEW, now);
+        assert_eq!(processes.acting(now + 3 * TIMEOUT, TIMEOUT).len(), 2);
         processes.attached(OLD, now);
-        assert_eq!(processes.acting(now).len(), 2);
-        assert_eq!(processes.acting(now + RIVAL_FOR), OLD.into_iter().collect());
+        assert_eq!(processes.acting(now, TIMEOUT).len(), 2);
+        assert_eq!(processes.acting(now + RIVAL_FOR, TIMEOUT), OLD.into_iter().collect());
     }
 }

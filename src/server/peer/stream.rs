@@ -303,7 +303,7 @@ impl Reader {
             self.urls.failed(&url);
             let removed = matches!(error, StreamError::Removed { .. })
                 && self.net.removed(self.remote, &error);
-            self.peer.do_send(StreamDown { kind: self.kind, error });
+            self.peer.do_send(StreamDown { kind: self.kind, url, error });
             if removed {
                 return;
             }

@@ -144,6 +144,9 @@ fn without_the_lock_the_answer_is_no() {
         while cluster.client(0).put(&keys.next().unwrap(), vec![0; 100_000]).await.is_ok() {}
         ask(&cluster, "m1", &["--lock=1h"]).fails("NOSPACE refuses the lease").await;
         ask(&cluster, "m1", &[&long_wait()]).succeeds().await;
+        let roll = Ctl::start(&cluster, &["member", "roll", BRIEF, "--", "false"]);
+        let log = roll.fails("has failed").await;
+        assert!(log.contains("warning: NOSPACE refuses the lease"), "{log}");
     });
 }
 

@@ -126,6 +126,7 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         let (plain, turns) = roll(&mut cluster, &[BRIEF, "--wait=3s"], async |_, _| {}).await;
         let log = plain.fails("give the --from and --last that it has printed").await;
         assert!(turns.is_empty() && log.contains("lease revoke"), "{log}");
+        assert!(!log.contains("--from m1"), "{log}");
         let impatient = [BRIEF, "--wait=5s", "--from=m1", "--last=m0"];
         let (idle, _) = roll(&mut cluster, &impatient, async |_, _| {}).await;
         let log = idle.fails("still runs its old process").await;

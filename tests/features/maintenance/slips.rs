@@ -355,6 +355,8 @@ async fn try_state(seed: u64) -> String {
         if is_owed && !is_healthy { Err(report) } else { Ok((is_healthy, report)) }
     };
     let (is_healthy, report) = wait_for("a healthy cluster", diagnose).await;
+    // Retries would hide a stall from the checks below.
+    assert!(!is_healthy || slip != Slip::Stalls, "{state}: {report}");
     if code == 0 {
         site.act_on_yes(node).await;
     }
@@ -371,5 +373,5 @@ async fn try_state(seed: u64) -> String {
 #[test]
 fn no_verdict_is_contradicted_by_what_the_cluster_then_does() {
     needs::require!(Slow);
-    try_seeds("SLIP", 11, |seed| rig::run(try_state(seed)));
+    try_seeds("SLIP", 22, |seed| rig::run(try_state(seed)));
 }

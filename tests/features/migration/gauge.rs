@@ -79,3 +79,20 @@ fn one_that_sticks_neither_forbids_a_stop_nor_keeps_a_dead_member_alive() {
         });
     }
 }
+
+#[test]
+fn a_silent_cut_between_two_followers_forbids_stopping_the_leader() {
+    needs::require!(Slow);
+    for etcd in ["3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(etcd) {
+        rig::run(async {
+            let options = Options { binary: Some(etcd), ..Options::default() };
+            let cluster = Cluster::start(Program::Quorate, 3, options).await;
+            let ports = cluster.client_ports();
+            cluster.let_lead(0).await;
+            must(&ports, "ok-to-stop m0 --stable-for=1s --wait=1m");
+            cluster.net.cut(&[1], &[2]);
+            wait_for_problem(&ports, "", "m2 has no connection to m1");
+            assert!(!super::ctl(&ports, "ok-to-stop m0", "").status.success());
+        });
+    }
+}

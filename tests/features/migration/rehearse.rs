@@ -281,6 +281,17 @@ fn settings_are_judged_but_not_used() {
             .report("incomplete");
         assert_step(&report, "settings", "passed", "");
         assert!(report["differences"].to_string().contains("Go's runtime") && !unused.exists());
+
+        // Debian's unit sets the name and the directory, so its file lacks them.
+        fs::write(&settings, "ETCD_INITIAL_ADVERTISE_PEER_URLS=http://10.0.0.1:2380\nETCD_INITIAL_CLUSTER=default=http://10.0.0.1:2380").unwrap();
+        let (file, dir) = (flag("env-file", &settings), flag("data-dir", &cluster.members[0].data));
+        let warnings = |args: &[&str]| {
+            let output = Rehearsal::start(&cluster, args).output();
+            let text = super::json(&output)["warnings"].to_string();
+            ["--name is not set", "'data-dir' was empty"].map(|warning| text.contains(warning))
+        };
+        assert_eq!(warnings(&[&snapshot, &file, &dir, "--duration=0s"]), [false, false]);
+        assert_eq!(warnings(&[&snapshot, &file]), [false, true]);
     });
 }
 
