@@ -1368,3 +1368,24 @@ fn the_check_finds_what_a_wrong_freelist_hides() {
     let error = try_open(dir.path(), &small(true)).err().unwrap();
     assert!(error.to_string().contains("number 0 of its free pages is 1"), "{error}");
 }
+
+#[test]
+fn the_lengths_of_large_values_are_known_without_reading_them() {
+    let (dir, mut rng) = (tempfile::tempdir().unwrap(), Rng::new(1));
+    let lengths = Vec::from_iter((0..300).map(|n| 9000 + 37 * n));
+    let key = |n: usize| n.to_be_bytes().to_vec();
+    let mut batch = Batch::default();
+    for (n, length) in lengths.iter().enumerate() {
+        batch.put(Table::Key, key(n), rng.bytes(*length));
+    }
+    open(dir.path()).commit(&batch, Durability::Durable).unwrap();
+
+    let (engine, recorder) = recorded(dir.path(), &Options::defaults(&ABOUT));
+    let (view, before) = (engine.view().unwrap(), recorder.bytes_read.load(Ordering::Acquire));
+    for (n, length) in lengths.iter().enumerate() {
+        assert_eq!(view.length_hint(Table::Key, &key(n)).unwrap(), Some(*length));
+    }
+    let read = recorder.bytes_read.load(Ordering::Acquire) - before;
+    assert!(read < lengths.iter().sum::<usize>() / 20, "{read}");
+    assert_eq!(view.length_hint(Table::Key, &key(300)).unwrap(), None);
+}

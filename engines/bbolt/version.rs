@@ -82,6 +82,11 @@ impl View for Snapshot {
         found.map(|(page, index)| self.value(root, &page, index)).transpose()
     }
 
+    fn length_hint(&self, table: Table, key: &[u8]) -> Result<Option<usize>, EngineError> {
+        let Some(Root::Page(id)) = self.root(table) else { return Ok(None) };
+        self.tree().value_length(*id, key)
+    }
+
     fn scan(
         &self,
         table: Table,

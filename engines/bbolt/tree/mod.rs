@@ -1,6 +1,7 @@
 //! The B+tree of a bucket. This module reads it, and [`editor`] changes it.
 
 mod editor;
+mod lengths;
 
 use std::ops::{Bound, ControlFlow};
 
