@@ -218,7 +218,7 @@ func (k *kube) list(ctx context.Context, i int) error {
 }
 
 func (r *run) fixedRate(window context.Context, s *series, do call) {
-	r.openLoop(window, s, 8*float64(r.settings["percent"]), do)
+	r.openLoop(window, s, writesPerPercent*float64(r.settings["percent"]), do)
 }
 
 func kubeFixed(r *run) { r.newKube(r.settings["pods"]).load(r.fixedRate) }

@@ -30,6 +30,7 @@ var (
 	logDir   = flag.String("logs", "", "`directory` in which the members' logs are kept")
 	svg      = flag.String("chart", "", "SVG `file` for a chart of the main results")
 	timeline = flag.String("timeline", "", "SVG `file` for the latency over time in the scenarios outage-* and disk-*")
+	curves   = flag.String("curves", "", "SVG `file` for the latency by rate in cluster-rates and kube-rates")
 	extra    = memberFlags{}
 )
 
@@ -120,7 +121,7 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 			servers = append(servers, server{name: name, binary: binary})
 		case arg == "all" || arg == "outages" || arg == "disks":
 			for _, s := range scenarios {
-				if arg == "all" && s.name != "soak" || strings.HasPrefix(s.name, strings.TrimSuffix(arg, "s")+"-") {
+				if arg == "all" && s.name != "soak" && !s.has("step") || strings.HasPrefix(s.name, strings.TrimSuffix(arg, "s")+"-") {
 					asked = append(asked, s.name)
 				}
 			}
@@ -170,15 +171,8 @@ func compare(servers []server, workloads []workload) error {
 	}
 	var failure error
 	var bars chart
-	var outages [][]plot
-	for at, w := range workloads {
-		if w.settings["disk"] > 0 && os.Geteuid() != 0 {
-			fmt.Printf("\n%s is skipped: only root can mount its file systems.\n", w.title)
-			continue
-		}
-		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
-			fmt.Println(verdictHeader)
-		}
+	var outages, rates [][]plot
+	runRounds := func(w workload, servers []server) [][]result {
 		results := make([][]result, len(servers))
 		for turn := 0; turn < *rounds*len(servers) && ctx.Err() == nil; turn++ {
 			round, i := schedule(turn, len(servers))
@@ -189,11 +183,35 @@ func compare(servers []server, workloads []workload) error {
 			} else {
 				fmt.Fprintf(os.Stderr, "%s: %.0f s, %d errors %s\n", label, time.Since(began).Seconds(), outcome.errorCount(), outcome.Failure)
 			}
-			if outcome.isBad() {
+			// A series of rates ends with an overload on purpose.
+			isRaised := w.settings["step"] > 0 && w.settings["rate"] > w.settings["from"]
+			if outcome.isBad() && !isRaised {
 				failure = errors.New("some runs failed or had errors: see their tables")
 			}
 			results[i] = append(results[i], outcome)
 		}
+		return results
+	}
+	for at, w := range workloads {
+		if w.settings["disk"] > 0 && os.Geteuid() != 0 {
+			fmt.Printf("\n%s is skipped: only root can mount its file systems.\n", w.title)
+			continue
+		}
+		if w.inMatrix && (at == 0 || !workloads[at-1].inMatrix) {
+			fmt.Println(verdictHeader)
+		}
+		if w.settings["step"] > 0 {
+			rungs := climb(ctx, w, servers, runRounds)
+			printRates(os.Stdout, w.title, servers, rungs)
+			if rates = append(rates, ratePlots(w.title, servers, rungs)); *curves != "" {
+				failure = cmp.Or(os.WriteFile(*curves, []byte(drawPlots(ratesCaption, rates)), 0o644), failure)
+			}
+			if ctx.Err() != nil {
+				return context.Cause(ctx)
+			}
+			continue
+		}
+		results := runRounds(w, servers)
 		if !w.inMatrix {
 			printTable(os.Stdout, w.title, servers, results)
 			bars.add(w.title, servers, results)

@@ -1,6 +1,6 @@
 package main
 
-// Line charts over time, as SVG.
+// Line charts, as SVG.
 
 import (
 	"fmt"
@@ -36,7 +36,7 @@ const (
 
 var lineColours = []string{"#0969da", "#bf8700", "#1a7f37", "#8250df", "#57606a", "#1b7c83", "#bf3989"}
 
-// drawPlots draws a grid. The plots of a row share their time axis, and lines of one name a colour.
+// drawPlots draws a grid. The plots of a row share their x axis, and lines of one name a colour.
 func drawPlots(caption string, rows [][]plot) string {
 	var c chart
 	c.text(margin, margin, "", caption)

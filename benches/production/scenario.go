@@ -37,6 +37,8 @@ var scenarios = []scenario{
 	{"kube-max", "members=3,seconds=20,nodes=5000,pods=10000,n=200,cached=0,observer=0", kubeMax, ""},
 	{"cluster", clusterDefaults + ",seconds=30,rate=500", clusterFixed, ""},
 	{"cluster-max", clusterDefaults + ",seconds=20,n=200", clusterMax, ""},
+	{"cluster-rates", clusterDefaults + "," + ratesDefaults, clusterFixed, ""},
+	{"kube-rates", "members=3,nodes=5000,pods=10000,cached=0,observer=0," + ratesDefaults, kubeFixed, ""},
 	{"rest", "members=3,seconds=60,keys=100,rate=10,bytes=500", rest, ""},
 	{"neighbour-none", "", noNeighbour, ""},
 	{"neighbour-list", "n=20,keys=10000,bytes=20000,deadline=25", listUnpaged, "keys"},
