@@ -1,5 +1,7 @@
 //! The entry point: runs the program that the command line selects, and exits with its exit code.
 
+#![allow(unexpected_cfgs, reason = "scripts/heap-profile sets one for this file alone")]
+
 #[cfg(target_env = "musl")]
 mod error_texts;
 
@@ -8,6 +10,8 @@ use std::process::ExitCode;
 
 use quorate::{cli, daemon};
 
+// A heap profile needs an allocator that can be preloaded: see scripts/heap-profile.
+#[cfg(not(system_allocator))]
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
