@@ -16,11 +16,11 @@ pub(super) fn use_small_pages() {
     nix::sys::prctl::set_thp_disable(true).ok();
 }
 
-/// Makes each of these threads return its free pages to the kernel once a minute. mimalloc does
+/// Makes each of these threads return its free pages to the kernel now and then. mimalloc does
 /// so only during allocations, so an idle member would keep the memory of its last burst.
 pub(super) fn release_periodically(arbiters: &[Arbiter]) {
-    // A busy thread faults these pages in again, so a shorter interval would cost CPU time.
-    const INTERVAL: Duration = Duration::from_secs(60);
+    // Each turn wakes all threads of an idle member, so it is not shorter.
+    const INTERVAL: Duration = Duration::from_secs(10);
     for arbiter in arbiters {
         arbiter.spawn(async {
             loop {

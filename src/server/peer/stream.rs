@@ -39,6 +39,9 @@ use crate::actors::raft::Link;
 const QUEUE_MAX: usize = 4096;
 /// Bytes after which a chunk ends and the next begins.
 pub const CHUNK_BYTES: usize = 1 << 20;
+/// hyper copies each frame into a buffer that never shrinks, and takes no more while that is full.
+/// So small frames keep it small.
+const FRAME_BYTES: usize = 64 << 10;
 /// The minimum interval between two dial attempts.
 const REDIAL: Duration = Duration::from_millis(100);
 /// The size of the read buffer.
@@ -74,6 +77,8 @@ pub struct StreamWriter {
 /// changes threads here.
 pub struct StreamBody {
     chunks: mpsc::UnboundedReceiver<Chunk>,
+    /// What is left of the last chunk.
+    rest: Bytes,
     queued: Arc<AtomicUsize>,
 }
 
@@ -91,7 +96,7 @@ pub fn stream_writer(kind: StreamKind) -> (StreamWriter, StreamBody) {
         chunks: sender,
         queued: queued.clone(),
     };
-    (stream_writer, StreamBody { chunks: receiver, queued })
+    (stream_writer, StreamBody { chunks: receiver, rest: Bytes::new(), queued })
 }
 
 impl StreamWriter {
@@ -152,11 +157,16 @@ impl hyper::body::Body for StreamBody {
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
-        let chunk = ready!(self.chunks.poll_recv(cx));
-        Poll::Ready(chunk.map(|chunk| {
+        if self.rest.is_empty() {
+            let Some(chunk) = ready!(self.chunks.poll_recv(cx)) else { return Poll::Ready(None) };
             self.queued.fetch_sub(chunk.messages, Ordering::Relaxed);
-            Ok(Frame::data(chunk.bytes))
-        }))
+            self.rest = chunk.bytes;
+        }
+        let frame = match self.rest.len() > FRAME_BYTES {
+            true => self.rest.split_to(FRAME_BYTES),
+            false => std::mem::take(&mut self.rest),
+        };
+        Poll::Ready(Some(Ok(Frame::data(frame))))
     }
 }
 

@@ -35,6 +35,8 @@ const ENTRY_BYTES: usize = 128;
 const LARGE: usize = 2 << 10;
 /// [`Class::Written`] and [`Class::Large`] may each use 1/`PART` of the capacity.
 const PART: usize = 6;
+/// The limit of [`Class::Large`] in all shards. A hit saves little next to sending such a value.
+const LARGE_BYTES_MAX: usize = 4 << 20;
 /// The number of recent misses that a shard remembers.
 const MISSES: usize = 64;
 
@@ -74,6 +76,15 @@ impl Class {
     fn of(value: &[u8], if_small: Class) -> Class {
         if value.len() < LARGE { if_small } else { Class::Large }
     }
+
+    /// Returns the bytes that this class may use in a shard of `capacity`.
+    fn share(self, capacity: usize) -> usize {
+        match self {
+            Class::Written => capacity / PART,
+            Class::Small => capacity,
+            Class::Large => (capacity / PART).min(LARGE_BYTES_MAX / SHARDS),
+        }
+    }
 }
 
 impl Shard {
@@ -84,7 +95,7 @@ impl Shard {
     /// The class that has to shrink before a value of this class and length fits.
     fn full_class(&self, class: Class, length: usize, capacity: usize) -> Option<Class> {
         let bytes = length + ENTRY_BYTES;
-        if class != Class::Small && self.queues[class as usize].bytes + bytes > capacity / PART {
+        if self.queues[class as usize].bytes + bytes > class.share(capacity) {
             return Some(class);
         }
         (self.bytes() + bytes > capacity).then_some(Class::Small)
@@ -110,7 +121,9 @@ impl Shard {
         own: fn(&Bytes) -> Bytes,
         capacity: usize,
     ) {
-        if value.len() + ENTRY_BYTES > capacity / PART || self.entries.contains_key(&revision) {
+        if value.len() + ENTRY_BYTES > class.share(capacity).min(capacity / PART)
+            || self.entries.contains_key(&revision)
+        {
             return;
         }
         while let Some(full) = self.full_class(class, value.len(), capacity) {
@@ -328,6 +341,14 @@ mod tests {
         }
         assert!(cache.used_bytes() <= BUDGET / PART);
         assert_eq!([0..4600, 4700..5000].map(|of| hits(&cache, of)), [0, 300]);
+    }
+
+    #[test]
+    fn large_values_take_no_more_with_a_large_budget() {
+        let (cache, value) = (ValueCache::default(), KeyValueBytes(vec![0; 10_000].into()));
+        cache.set_budget(usize::MAX);
+        (0..2000).for_each(|main| cache.keep(Revision::main(main), &value));
+        assert!((LARGE_BYTES_MAX / 2..=LARGE_BYTES_MAX).contains(&cache.used_bytes()));
     }
 
     #[test]

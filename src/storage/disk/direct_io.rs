@@ -18,7 +18,7 @@ use nix::fcntl::{FcntlArg, OFlag, fcntl};
 /// the write.
 pub const BLOCK: usize = 4096;
 /// The maximum size of a single write.
-const PIECE_MAX: usize = 2 << 20;
+const PIECE_MAX: usize = 1 << 20;
 
 thread_local! {
     /// The buffer is per thread rather than per file, because full WAL segments stay open and would

@@ -54,7 +54,7 @@ use quorate_core::wal::{
 
 /// The buffer is flushed before the sync once it reaches this size. Each write blocks on the disk,
 /// so the size is large to keep writes few.
-const BUFFER_BYTES: usize = 1 << 20;
+const BUFFER_BYTES: usize = 512 << 10;
 /// The sync size from which zero-filling costs more than it saves. A buffer that is flushed before
 /// the sync is always larger.
 const LONG_SYNC_BYTES: u64 = 256 << 10;

@@ -187,7 +187,10 @@ impl RaftActor {
             let keep = self.options.catch_up_entries;
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));
-            if self.node.log_bytes() > LOG_BYTES_REPLICATED && self.all_are_connected() {
+            // A leader knows who lags, and keeps their entries. A follower can only guess.
+            if self.node.log_bytes() > LOG_BYTES_REPLICATED
+                && (self.node.is_leader() || self.all_are_connected())
+            {
                 self.node.compact_replicated(LOG_BYTES_REPLICATED);
             }
         }
