@@ -7,7 +7,7 @@
 //! Sent bytes alone prove no connection: while packets are dropped, the kernel accepts heartbeats
 //! for minutes. Received bytes do, but etcd counts the heartbeats of all peers under the ID 0.
 //!
-//! etcd 3.6 also keeps a stream on which nothing arrives, so its gauge stays at 1 behind a cut.
+//! Before 3.7, etcd keeps a stream on which nothing arrives, so its gauge stays at 1 behind a cut.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
@@ -174,12 +174,12 @@ impl Traffic {
         is_undecided
     }
 
-    /// Notes the followers of etcd 3.6 that miss heartbeats. Returns whether more samples could
+    /// Notes the followers of an older etcd that miss heartbeats. Returns whether more samples could
     /// show another.
     pub fn note_unheard(&self, members: &mut [Member]) -> bool {
         let (answering, mut is_undecided) = (ids(members, |state| state == State::Up), false);
         for member in members.iter_mut().filter(|_| answering.len() > 2) {
-            let is_affected = member.api_version().is_some_and(|it| it.starts_with("3.6."));
+            let is_affected = member.api_version().is_some_and(|it| ("3.4".."3.7").contains(&it));
             let history = self.0.get(&member.id).filter(|_| is_affected);
             let (Some(history), Some(metrics)) = (history, &mut member.metrics) else { continue };
             let peers = Vec::from_iter(answering.iter().copied().filter(|id| *id != member.id));
@@ -306,7 +306,7 @@ mod tests {
     }
 
     #[test]
-    fn a_follower_of_etcd_3_6_that_misses_the_heartbeats_of_another_is_noticed() {
+    fn a_follower_of_an_older_etcd_that_misses_the_heartbeats_of_another_is_noticed() {
         for (size, receives) in [(3, true), (3, false), (5, true), (5, false)] {
             for phase in (0..17).map(|tenths| f64::from(tenths) / 10.0) {
                 let link = Link { gauge: 1, sends: true, receives, answers: true };
