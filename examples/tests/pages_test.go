@@ -72,7 +72,8 @@ func TestVersionsAgree(t *testing.T) {
 
 func TestCertificatesSecureACluster(t *testing.T) {
 	t.Parallel()
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(read("../../docs/operations/certificates.md"), -1)
+	creation, _, _ := strings.Cut(read("../../docs/operations/certificates.md"), "\n## Renewing")
+	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(creation, -1)
 	if len(blocks) != 5 {
 		t.Fatalf("the page has %d blocks of commands, and this test runs 5", len(blocks))
 	}

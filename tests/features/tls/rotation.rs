@@ -211,7 +211,7 @@ pub fn der(issued: &Issued) -> CertificateDer<'static> {
 
 /// Carries out the manual's command that contains `words`, on the files of the members.
 fn replace(deck: &Deck, words: &str, changes: &[(&str, &str)]) -> String {
-    let command = command("Certificates", words, changes);
+    let command = command("Renewing", words, changes);
     let output =
         Command::new("sh").args(["-c", &command]).current_dir(deck.path()).output().unwrap();
     assert!(output.status.success(), "{command}: {output:?}");
