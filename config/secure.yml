@@ -4,7 +4,7 @@
 #   etcdctl --endpoints https://10.0.0.1:2379 --cacert ca.crt --cert user.crt --key user.key put k v
 #
 # The certificate of a member names its address (10.0.0.1). It has to be valid for servers and for clients,
-# because the member also dials other members. docs/operations/certificates.md explains how to renew them.
+# because the member also dials other members. docs/operations/certificates.md explains its renewal.
 
 name: m1
 data-dir: /var/lib/quorate
