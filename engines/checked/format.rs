@@ -1,5 +1,5 @@
 //! The format of the hidden rows: their keys, and the encoding of the root and the nodes
-//! (docs/internals/formats.md, "Row checksums").
+//! (docs/formats.md, "Row checksums").
 
 use std::sync::Arc;
 

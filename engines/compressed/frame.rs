@@ -1,4 +1,4 @@
-//! The stored form of a value: a zstd frame, or the value itself (docs/internals/formats.md,
+//! The stored form of a value: a zstd frame, or the value itself (docs/formats.md,
 //! "Compression").
 
 use std::cell::RefCell;

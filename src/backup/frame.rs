@@ -1,4 +1,4 @@
-//! The binary format of objects (docs/internals/formats.md, "Continuous backup"). An object is one
+//! The binary format of objects (docs/formats.md, "Continuous backup"). An object is one
 //! or more frames:
 //!
 //! ```text

@@ -278,7 +278,7 @@ fn of_certificates(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Prob
         let whose = if ca.r#use == "remote" { "a client of " } else { "" };
         let which = format!("A CA above the certificate of {whose}{name} on the {} side", ca.side);
         let advice = "All certificates below it end with it. Rotate the CA, as \
-                      docs/operations/network.md describes.";
+                      docs/operations/certificates.md describes.";
         found.extend(of_expiry(&which, days(ca), CA_DAYS, advice));
     }
     if let Some(remote) = &metrics.signs.remote_expiry {

@@ -1,4 +1,4 @@
-//! The file with a member's [`Lineage`] (docs/internals/formats.md, "Lineage file").
+//! The file with a member's [`Lineage`] (docs/formats.md, "Lineage file").
 
 use std::collections::BTreeSet;
 use std::io;

@@ -1,5 +1,5 @@
 //! The checksum log. Each durable commit appends a record with its meta and the checksums of the
-//! pages that it wrote. The first record covers all pages. docs/internals/formats.md describes the
+//! pages that it wrote. The first record covers all pages. docs/formats.md describes the
 //! format.
 //!
 //! A record is synced before its meta page is written. So after a crash, or a fallback to the older

@@ -1,4 +1,4 @@
-//! The names of backup objects (docs/internals/formats.md, "Continuous backup"). An object whose
+//! The names of backup objects (docs/formats.md, "Continuous backup"). An object whose
 //! name does not parse was not written by Quorate.
 
 use std::fmt;

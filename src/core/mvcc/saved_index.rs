@@ -1,5 +1,5 @@
 //! Saves the key index to a file, so that startup reads only later changes from the engine
-//! (docs/internals/formats.md, "Saved index").
+//! (docs/formats.md, "Saved index").
 //!
 //! A file holds the index as of one engine batch, and that batch also writes a [`Mark`] to the
 //! engine's `meta` table. So an engine that has the file's mark was once in exactly the saved

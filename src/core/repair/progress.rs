@@ -88,7 +88,7 @@ impl FromStr for Report {
     }
 }
 
-/// The reports that a member keeps (docs/internals/formats.md, "Progress ledger").
+/// The reports that a member keeps (docs/formats.md, "Progress ledger").
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct ProgressLedger {
     /// This member's own last applied entry. A raft log that does not reach it is new, or was

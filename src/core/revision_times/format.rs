@@ -1,4 +1,4 @@
-//! The file format of the revision times, as in docs/internals/formats.md.
+//! The file format of the revision times, as in docs/formats.md.
 //!
 //! Marks are appended. Each checksum continues the previous one, so a torn or damaged file reads as
 //! an earlier version of the record, which is still correct.

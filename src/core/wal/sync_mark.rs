@@ -1,4 +1,4 @@
-//! The position up to which a WAL is known to be synced (docs/internals/formats.md, "Sync mark").
+//! The position up to which a WAL is known to be synced (docs/formats.md, "Sync mark").
 
 use bytes::{Buf, BufMut};
 

@@ -1,5 +1,5 @@
 //! The file with the highest term that a damaged member knows its cluster to have reached
-//! (docs/internals/formats.md, "Reached term"). The member never takes an accepted copy that ends
+//! (docs/formats.md, "Reached term"). The member never takes an accepted copy that ends
 //! in an earlier term.
 
 use std::io;

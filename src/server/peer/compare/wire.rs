@@ -1,4 +1,4 @@
-//! The client and the server of `POST /quorate/digest` (docs/internals/formats.md, "Digests").
+//! The client and the server of `POST /quorate/digest` (docs/formats.md, "Digests").
 
 use std::sync::Arc;
 use std::time::Duration;
