@@ -174,8 +174,8 @@ impl Traffic {
         is_undecided
     }
 
-    /// Notes the followers of an older etcd that miss heartbeats. Returns whether more samples could
-    /// show another.
+    /// Notes the followers of an older etcd that miss heartbeats. Returns whether more samples
+    /// could show another.
     pub fn note_unheard(&self, members: &mut [Member]) -> bool {
         let (answering, mut is_undecided) = (ids(members, |state| state == State::Up), false);
         for member in members.iter_mut().filter(|_| answering.len() > 2) {

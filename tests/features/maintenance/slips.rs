@@ -15,6 +15,7 @@ use seeded::Random;
 
 use super::{Ctl, try_seeds};
 use crate::features::migration::{etcd, must, restore};
+use crate::kit::deadlines::{ATTEMPT, TIMEOUT};
 use crate::kit::ports::free_address;
 use crate::kit::rig::cluster::{Cluster, Initial, Options};
 use crate::kit::rig::net::Node;
@@ -92,6 +93,8 @@ struct Site {
     /// This comes first, so that it ends before its process does.
     stalls: Option<(Node, Stalls)>,
     cluster: Cluster,
+    /// The number of founders. Clones have the places behind them.
+    size: usize,
     /// The servers that the operator takes for the members.
     given: Vec<Node>,
     has_two_addresses: bool,
@@ -108,11 +111,12 @@ impl Site {
         Ctl::at(&format!("--endpoints={}", self.endpoints().join(",")), args).end().await
     }
 
-    /// Returns the given servers that answer, with their IDs. A clone may have exited.
+    /// Returns the given servers that answer, with their IDs. A clone may be silent, or gone.
     async fn answering(&self) -> Vec<(Node, u64)> {
         let mut found = Vec::new();
         for &node in &self.given {
-            let status = self.cluster.client_within(node, WINDOW).status().await;
+            let limit = if node < self.size { TIMEOUT } else { ATTEMPT };
+            let status = self.cluster.client_within(node, limit).status().await;
             found.extend(status.map(|status| (node, status.header.unwrap().member_id)));
         }
         found
@@ -206,7 +210,7 @@ impl Site {
     }
 
     async fn make(&mut self, slip: Slip, random: &mut Random) {
-        let size = self.given.len();
+        let size = self.size;
         let node = random.index(size);
         let other = (node + 1) % size;
         match slip {
@@ -281,12 +285,13 @@ impl Site {
         let leads = before.leader == self.cluster.id(node).await;
         self.stalls.take_if(|(stalled, _)| *stalled == node);
         self.cluster.kill(node);
+        assert!(self.stalls.is_none(), "every write now waits for a member that stalls");
         if !leads {
-            // A stall that the yes has missed would come within these writes.
+            // An election would begin within these writes.
             for turn in 0..16 {
-                let client = self.cluster.client_within(others[turn % others.len()], ELECTION);
+                let client = self.cluster.client(others[turn % others.len()]);
                 client.put("after the yes", "").await.unwrap();
-                tokio::time::sleep(ELECTION / 8).await;
+                tokio::time::sleep(ELECTION / 4).await;
             }
             let after = self.cluster.client(others[0]).status().await.unwrap();
             assert_eq!(after.raft_term, before.raft_term);
@@ -336,7 +341,7 @@ async fn try_state(seed: u64) -> String {
     let options = Options { binary, election_ms, is_direct, ..Options::default() };
     let cluster = Cluster::start(Program::Quorate, size, options).await;
     let mut site =
-        Site { stalls: None, cluster, given: (0..size).collect(), has_two_addresses: false };
+        Site { stalls: None, cluster, size, given: (0..size).collect(), has_two_addresses: false };
     site.share_writes(&[0], "first").await;
     site.make(slip, &mut random).await;
 

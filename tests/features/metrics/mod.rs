@@ -58,6 +58,9 @@ fn touch_all(m: &Metrics) {
     m.http_seconds.with(&["PUT"]).record(0.002);
     m.build_info.with(&["0.4.0"]).set(1);
     m.engine_info.with(&["redb"]).set(1);
+    m.process_info.with(&["1"]).set(1);
+    m.peer_process.with(&["2", "3"]).set(1);
+    m.configured_peer_url.with(&["http://localhost:2380"]).set(1);
     m.memory_budget.with(&["replies"]).set(1);
     m.memory_used.with(&["replies"]).set(1);
     m.admission_waiting.with(&["replies"]).set(1);
