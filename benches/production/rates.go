@@ -20,7 +20,7 @@ const (
 	// kube makes this many writes a second for each of its percent.
 	writesPerPercent = 8
 
-	ratesDefaults = "from=1000,step=30,to=50000,seconds=8"
+	ratesDefaults = "from=400,step=30,to=50000,seconds=8"
 	ratesCaption  = "The median p99 of all rounds at equal rates. Red dots had failed calls or missing events."
 )
 

@@ -26,7 +26,7 @@ func TestEachServerClimbsUntilItFails(t *testing.T) {
 		}
 		return results
 	}
-	rungs := climb(t.Context(), must(parseWorkload("cluster-rates,step=100")), servers, run)
+	rungs := climb(t.Context(), must(parseWorkload("cluster-rates,from=1000,step=100")), servers, run)
 	if got := []int{len(rungs[0]), len(rungs[1]), highestRate(rungs[0]), highestRate(rungs[1])}; !slices.Equal(got, []int{4, 5, 1000, 4000}) {
 		t.Errorf("got %v", got)
 	}
