@@ -139,13 +139,12 @@ fn check_names(cluster: &Cluster) -> Result<(), Failure> {
     ))
 }
 
-/// Returns the member's name if it is unique and needs no shell quoting, otherwise its ID.
+/// Returns the member's name if it needs no shell quoting, otherwise its ID.
 fn argument(cluster: &Cluster, id: Id) -> String {
     let name = cluster.member(id).map_or("", |member| &member.name);
     let is_plain = name.chars().all(|it| it.is_ascii_alphanumeric() || "._-".contains(it));
-    let is_unique = cluster.members.iter().filter(|member| member.name == name).count() == 1;
     let is_word = name.starts_with(|it: char| it.is_ascii_alphanumeric());
-    if is_plain && is_unique && is_word { name.to_owned() } else { id.to_string() }
+    if is_plain && is_word { name.to_owned() } else { id.to_string() }
 }
 
 fn variables(member: &Member) -> Vec<(&'static str, OsString)> {
