@@ -18,6 +18,11 @@ fn fill_and_halve(engine: &impl Engine, rng: &mut Rng, bytes: usize, length: fn(
             }
         });
     }
+    // A copy compresses all values anew, and a shrink does not. Without this copy, their sizes
+    // would depend on how many values were written while the first dictionary was being trained.
+    if engine.compression().is_some() {
+        engine.reclaim().unwrap();
+    }
     for first in (0..rows).step_by(1000) {
         commit(engine, Durability::Durable, |batch| {
             for n in (first..rows.min(first + 1000)).filter(|_| rng.one_in(2)) {
