@@ -67,6 +67,13 @@ impl MemoryPlan {
         (self.raft_log >> 20).clamp(32, 512)
     }
 
+    /// A snapshot is taken after this many bytes of applied entries, regardless of
+    /// `snapshot-count`, because a start holds all entries after the last snapshot in memory. With
+    /// an on-disk engine, a snapshot is only a durable commit and a WAL record.
+    pub fn snapshot_bytes(&self) -> usize {
+        self.total.min(Self::DERIVED_MAX) / 4
+    }
+
     /// Returns each share with its name in the metrics.
     pub fn shares(&self) -> [(&'static str, usize); 8] {
         [
@@ -96,6 +103,13 @@ mod tests {
     fn the_window_of_appends_follows_the_share_of_the_log() {
         for (total, appends) in [(64, 32), (512, 64), (1024, 128), (2048, 256)] {
             assert_eq!(MemoryPlan::new(total << 20).appends_in_flight(), appends);
+        }
+    }
+
+    #[test]
+    fn a_start_reads_at_most_a_quarter_of_the_budget() {
+        for (total, read) in [(64, 16), (1024, 256), (4096, 256)] {
+            assert_eq!(MemoryPlan::new(total << 20).snapshot_bytes(), read << 20);
         }
     }
 

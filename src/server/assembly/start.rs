@@ -53,11 +53,6 @@ use crate::runtime::spawn::task;
 use crate::runtime::spawn::{Mailbox, Thread, Threads, blocks_here};
 use crate::state::shared::{ROOM_POLL, Shared};
 
-/// A snapshot is taken after this many bytes of applied entries, regardless of `snapshot-count`,
-/// because startup reads the WAL after the last snapshot and briefly holds it in memory. With an
-/// on-disk engine, a snapshot is a durable commit and a WAL record.
-const SNAPSHOT_BYTES: usize = 256 << 20;
-
 /// The handles through which the rest of the member uses the peer network.
 pub struct PeerHandles {
     pub send: Recipient<peer_messages::Send>,
@@ -387,13 +382,14 @@ impl ActorFactory<'_> {
             exit: self.exit.clone(),
         };
         let Config { storage, raft, observe, .. } = self.config;
+        let snapshot_bytes = self.config.memory_plan().snapshot_bytes();
         let options = applier::Options {
             batch_interval: storage.batch_interval,
             batch_limit: storage.batch_limit as usize,
             quota: storage.quota(),
             // An in-memory engine is rebuilt from the entire log, so no snapshots are taken.
             snapshot_count: if self.persistent { raft.snapshot_count } else { u64::MAX },
-            snapshot_bytes: if self.persistent { SNAPSHOT_BYTES } else { usize::MAX },
+            snapshot_bytes: if self.persistent { snapshot_bytes } else { usize::MAX },
             snapshot_index: self.start,
             warning_apply: observe.warning_apply_duration,
             index_changes: self.index_changes,

@@ -126,6 +126,7 @@ impl RaftActor {
         RaftActor {
             wal: WalProgress::new(&node),
             stalls: Stalls::new(&node),
+            retention: Retention::new(share, node.log_bytes()),
             node,
             deps,
             options,
@@ -133,7 +134,6 @@ impl RaftActor {
             proposals: Proposals::new(backlog_bytes_max),
             reads: Reads::default(),
             applies: ApplyQueue::default(),
-            retention: Retention::new(share),
             last_tick: Instant::now(),
             append_stats: options.count_appends.then(AppendStats::default),
             is_drive_scheduled: false,

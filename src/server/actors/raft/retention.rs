@@ -21,7 +21,7 @@ const LOG_BYTES: usize = 64 << 20;
 /// The size limit while no member seems to lag. It is not 0, because a follower does not know the
 /// other members' progress, and may become the leader.
 const LOG_BYTES_REPLICATED: usize = 16 << 20;
-/// A member that has just connected counts as lagging for this long.
+/// A member that has just connected gets this long for the entries that it may have missed.
 const CATCH_UP_TIME: Duration = Duration::from_secs(5);
 /// The size limit in a single-node cluster. It is small, so that entry buffers are reused while
 /// they are still in the CPU cache. A member that joins later gets a snapshot.
@@ -66,11 +66,14 @@ pub(super) struct Retention {
     pub(super) is_snapshot_wanted: bool,
     /// The index of the last `VersionLowered`, or 0.
     version_lowered: Index,
+    /// The size of the raft log when a member was last unreachable. It has missed no more than
+    /// that, or else it needs a snapshot anyway.
+    missed_bytes: usize,
 }
 
 impl Retention {
     /// Starts without holds. `budget` is the raft log's share of the memory budget.
-    pub(super) fn new(budget: usize) -> Self {
+    pub(super) fn new(budget: usize, log_bytes: usize) -> Self {
         Retention {
             bytes_max: budget.min(LOG_BYTES),
             memory_used: Metrics::global().memory_used.with(&["raft_log"]),
@@ -79,6 +82,20 @@ impl Retention {
             has_overflowed: false,
             is_snapshot_wanted: false,
             version_lowered: Index(0),
+            missed_bytes: log_bytes,
+        }
+    }
+
+    /// Returns how many bytes of entries a follower keeps. It does not know who lags, only for how
+    /// long all members have been `connected`.
+    fn follower_bytes(&mut self, connected: Option<Duration>, log_bytes: usize) -> usize {
+        match connected {
+            None => {
+                self.missed_bytes = log_bytes;
+                usize::MAX
+            }
+            Some(time) if time < CATCH_UP_TIME => LOG_BYTES_REPLICATED + self.missed_bytes,
+            Some(_) => LOG_BYTES_REPLICATED,
         }
     }
 }
@@ -164,16 +181,13 @@ impl RaftActor {
         if self.node.status().progress.iter().all(holds) { lowered } else { Index(0) }
     }
 
-    /// Whether all other members have been connected for long enough to catch up.
-    fn all_are_connected(&self) -> bool {
-        let published = self.deps.shared.published.load();
+    /// For how long all other members have been connected, or `None` if one is not.
+    fn connected(&self) -> Option<Duration> {
+        let shared = &self.deps.shared;
+        let published = shared.published.load();
         let ids = published.members.members().map(|member| MemberId(member.id));
-        ids.filter(|id| *id != self.deps.shared.member_id).all(|id| {
-            self.deps
-                .shared
-                .reachable
-                .since(id)
-                .is_some_and(|since| since.elapsed() >= CATCH_UP_TIME)
+        ids.filter(|id| *id != shared.member_id).try_fold(Duration::MAX, |shortest, id| {
+            Some(shortest.min(shared.reachable.since(id)?.elapsed()))
         })
     }
 
@@ -187,11 +201,11 @@ impl RaftActor {
             let keep = self.options.catch_up_entries;
             let to = Index(applied.0.saturating_sub(keep));
             self.node.compact(to.max(self.lowered().min(applied)));
-            // A leader knows who lags, and keeps their entries. A follower can only guess.
-            if self.node.log_bytes() > LOG_BYTES_REPLICATED
-                && (self.node.is_leader() || self.all_are_connected())
-            {
-                self.node.compact_replicated(LOG_BYTES_REPLICATED);
+            let guess = self.retention.follower_bytes(self.connected(), self.node.log_bytes());
+            // A leader knows who lags, and keeps their entries.
+            let bytes = if self.node.is_leader() { LOG_BYTES_REPLICATED } else { guess };
+            if self.node.log_bytes() > bytes {
+                self.node.compact_replicated(bytes);
             }
         }
         let bytes_max = if held {
@@ -244,5 +258,26 @@ impl Handler<VersionLowered> for RaftActor {
 
     fn handle(&mut self, VersionLowered(index): VersionLowered, _: &mut Self::Context) {
         self.retention.version_lowered = index;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_follower_keeps_what_a_returning_member_may_have_missed() {
+        let (mut retention, just_now) = (Retention::new(usize::MAX, 0), Some(Duration::ZERO));
+        // In a new cluster nobody has missed anything, however much is written at once.
+        assert_eq!(retention.follower_bytes(just_now, 40 << 20), LOG_BYTES_REPLICATED);
+        assert_eq!(retention.follower_bytes(None, 30 << 20), usize::MAX);
+        assert_eq!(retention.follower_bytes(just_now, 35 << 20), LOG_BYTES_REPLICATED + (30 << 20));
+        assert_eq!(retention.follower_bytes(Some(CATCH_UP_TIME), 35 << 20), LOG_BYTES_REPLICATED);
+    }
+
+    #[test]
+    fn after_a_start_the_others_may_have_missed_the_whole_log() {
+        let mut retention = Retention::new(usize::MAX, 40 << 20);
+        assert!(retention.follower_bytes(Some(Duration::ZERO), 40 << 20) >= 40 << 20);
     }
 }
