@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_flags::amount::binary_size;
 use quorate_health::doctor::{Checks, Problem, Report, Severity};
 use quorate_health::lock::Holding;
 use quorate_health::verdict::Verdict;
@@ -12,7 +13,6 @@ use crate::globals::Globals;
 use crate::output::{line, tell};
 use crate::program::{print_lines, wants_json};
 use crate::survey::{self, MetricsUrls};
-use crate::values::binary_size;
 
 /// The minimum timeout for a request that reads all data.
 const COSTLY_TIMEOUT: Duration = Duration::from_secs(120);

@@ -3,6 +3,7 @@
 
 use clap::Args;
 use quorate_client::{ServerError, methods};
+use quorate_flags::amount::binary_size;
 use quorate_proto::quoratepb::{TopRequest, TopResponse, Usage};
 
 use crate::endpoint::{missed, servers};
@@ -10,7 +11,6 @@ use crate::failure::{Cause, Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{Format, Members, Object, Page, Reply, drawn, list, quoted, string};
 use crate::session::Wait;
-use crate::values::binary_size;
 
 /// The row of the prefix table for calls that have no key. A snapshot can make it the costliest.
 const NO_KEY: &str = "(no key: snapshots, leases, status)";

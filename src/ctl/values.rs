@@ -61,19 +61,6 @@ pub fn size(bytes: u64) -> String {
     format!("{tenths:.decimals$} {}", UNITS[unit])
 }
 
-/// Formats a size as Quorate's own commands and the console do: `20 KiB`, `1.43 MiB`.
-pub fn binary_size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "KiB", "MiB", "GiB", "TiB", "PiB", "EiB"];
-    let unit = bytes.max(1).ilog(1024);
-    let number = bytes as f64 / 1024_f64.powi(unit as i32);
-    let scale = match number {
-        ..10.0 => 100.0,
-        ..100.0 => 10.0,
-        _ => 1.0,
-    };
-    format!("{} {}", (number * scale).round() / scale, UNITS[unit as usize])
-}
-
 /// Warns if pruning `prefix` covers more than one directory.
 pub fn warn_of_pruned(prefix: &[u8]) {
     match prefix {
@@ -120,12 +107,6 @@ mod tests {
         assert_eq!(prefix_end(b"a\xff\xff"), &b"b"[..]);
         assert_eq!(prefix_end(b"\xff"), &b"\0"[..]);
         assert_eq!(prefix_end(b""), &b"\0"[..]);
-    }
-
-    #[test]
-    fn own_commands_count_as_the_console_does() {
-        let texts = ["0 B", "1000 B", "1 KiB", "19.5 KiB", "1.43 MiB", "200 GiB"];
-        assert_eq!([0, 1000, 1024, 20_000, 1_500_000, 200 << 30].map(binary_size), texts);
     }
 
     #[test]

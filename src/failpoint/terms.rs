@@ -126,7 +126,7 @@ fn term(text: &str) -> Result<Term, String> {
         ("return", value) => Action::Return(unquoted(value.unwrap_or_default()).to_string()),
         ("sleep", Some(value)) => Action::Sleep(match value.parse() {
             Ok(milliseconds) => Duration::from_millis(milliseconds),
-            Err(_) => duration(unquoted(value))?,
+            Err(_) => quorate_flags::value::duration(unquoted(value))?,
         }),
         _ => return Err(format!("{rest:?} is no action")),
     };
@@ -135,33 +135,6 @@ fn term(text: &str) -> Result<Term, String> {
 
 fn unquoted(text: &str) -> &str {
     text.strip_prefix('"').and_then(|text| text.strip_suffix('"')).unwrap_or(text)
-}
-
-/// Parses a duration in Go's syntax, such as `1m30s`.
-fn duration(text: &str) -> Result<Duration, String> {
-    let bad = || format!("{text:?} is no duration");
-    let mut total = Duration::ZERO;
-    let mut rest = text;
-    while !rest.is_empty() {
-        let digits = rest.find(|c: char| !c.is_ascii_digit() && c != '.').ok_or_else(bad)?;
-        let (number, after) = rest.split_at(digits);
-        let end = after.find(|c: char| c.is_ascii_digit()).unwrap_or(after.len());
-        let (unit, after) = after.split_at(end);
-        let seconds = match unit {
-            "h" => 3600.0,
-            "m" => 60.0,
-            "s" => 1.0,
-            "ms" => 1e-3,
-            "us" | "µs" => 1e-6,
-            "ns" => 1e-9,
-            _ => return Err(bad()),
-        };
-        let number: f64 = number.parse().map_err(|_| bad())?;
-        let part = Duration::try_from_secs_f64(number * seconds).map_err(|_| bad())?;
-        total = total.checked_add(part).ok_or_else(bad)?;
-        rest = after;
-    }
-    if text.is_empty() { Err(bad()) } else { Ok(total) }
 }
 
 #[cfg(test)]

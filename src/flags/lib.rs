@@ -7,6 +7,7 @@
 #![forbid(unsafe_code)]
 
 pub mod address;
+pub mod amount;
 pub mod command;
 pub mod duration;
 pub mod shell;

@@ -12,7 +12,6 @@ mod flags;
 pub mod forward;
 pub mod gateway;
 pub mod grpc;
-mod process;
 mod sockets;
 mod threads;
 mod web;

@@ -312,7 +312,7 @@ mod tests {
         let line = |points: &[(f64, f64)]| Line { name: "a", colour: 0, points: points.to_vec() };
         let drawn = over_time("t", &[line(&[(0.0, 0.0), (2.0, 1024.0)])], bytes);
         assert!(drawn.contains("points=\"62.0,158.0 354.0,8.0\""), "{drawn}");
-        assert!(drawn.contains(">2.00 s<") && drawn.contains(">1.00 KiB<"), "{drawn}");
+        assert!(drawn.contains(">2.00 s<") && drawn.contains(">1 KiB<"), "{drawn}");
         for points in [&[][..], &[(0.0, 0.0)]] {
             assert!(!over_time("t", &[line(points)], bytes).contains("NaN"));
         }

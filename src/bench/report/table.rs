@@ -28,13 +28,7 @@ fn three_digits(value: f64) -> String {
 
 /// Bytes in binary units.
 pub fn bytes(value: f64) -> String {
-    let (scaled, unit) = match value {
-        size if size >= 1_048_051_712.0 => (size / f64::from(1 << 30), "GiB"),
-        size if size >= 1_023_488.0 => (size / f64::from(1 << 20), "MiB"),
-        size if size >= 999.5 => (size / 1024.0, "KiB"),
-        size => return format!("{size:.0} B"),
-    };
-    format!("{} {unit}", three_digits(scaled))
+    quorate_flags::amount::binary_size(value.round() as u64)
 }
 
 /// Formats microseconds in a suitable unit.
@@ -216,9 +210,9 @@ mod tests {
             assert_eq!(short(number), shown);
         }
         assert_eq!(bytes(0.0), "0 B");
-        assert_eq!(bytes(1000.0), "0.977 KiB");
-        assert_eq!(bytes(1_048_576.0), "1.00 MiB");
-        assert_eq!(bytes(3.5 * f64::from(1 << 30)), "3.50 GiB");
+        assert_eq!(bytes(1000.0), "1000 B");
+        assert_eq!(bytes(1_048_576.0), "1 MiB");
+        assert_eq!(bytes(3.5 * f64::from(1 << 30)), "3.5 GiB");
         assert_eq!([time(0.5), time(1500.0), time(2e6)], ["0.500 µs", "1.50 ms", "2.00 s"]);
         assert_eq!([grouped(5), grouped(1000), grouped(1_234_567)], ["5", "1 000", "1 234 567"]);
         assert_eq!(

@@ -1,16 +1,16 @@
 //! `du`
 
 use clap::Args;
+use quorate_flags::amount::{binary_size, counted};
 use quorate_inspect::page::{DEPTH_MAX, ROWS_MAX};
 use quorate_inspect::{Directory, Keys, OldVersions, Usage, UsageRequest};
 use serde::Serialize;
 
-use super::text::{counted, escaped};
+use super::text::escaped;
 use super::{TreeArgs, enter_directory, json, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, line, print};
-use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct DuArgs {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use clap::Args;
 use indicatif::ProgressBar;
+use quorate_flags::amount::counted;
 use quorate_inspect::{
     Change, Inspector, Keys, Misfit, Outcome, Plan, PlanOptions, Risk, Selection,
 };
@@ -15,7 +16,7 @@ use serde_json::json;
 
 use super::plan_text::{PlanText, Verb};
 use super::source::interruption;
-use super::text::{Detail, counted};
+use super::text::Detail;
 use super::{JsonList, ShowArgs, Spelling, json, tell_if_restricted};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;

@@ -3,11 +3,11 @@
 use std::ffi::OsString;
 
 use clap::{Args, ValueEnum};
+use quorate_flags::amount::counted;
 use quorate_inspect::file::Format;
 use quorate_inspect::times;
 
 use super::source::revision_or_time;
-use super::text::counted;
 use super::{Spelling, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;

@@ -1,6 +1,7 @@
 //! `history`
 
 use clap::Args;
+use quorate_flags::amount::counted;
 use quorate_inspect::kubernetes::{is_object, is_secret};
 use quorate_inspect::times::{self, UnixMs, Unknown};
 use quorate_inspect::{Event, History, HistoryRequest, Inspector, Keys, Revision, Value};
@@ -9,7 +10,7 @@ use serde_json::json;
 
 use super::object_text::ObjectChange;
 use super::source::revision_or_time;
-use super::text::{Detail, DiffWriter, MASKED, counted, described, escaped, preview};
+use super::text::{Detail, DiffWriter, MASKED, described, escaped, preview};
 use super::{JsonList, KeyArgs, open, page_limit, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;

@@ -6,6 +6,7 @@ use std::io::{self, Read};
 
 use bytes::Bytes;
 use clap::Args;
+use quorate_flags::amount::counted;
 use quorate_inspect::file::{ImportRequest, Imported};
 use quorate_inspect::{Error, Plan, Selection};
 
@@ -13,7 +14,6 @@ use super::execute::{Execution, PlanArgs, schedule};
 use super::export::FileFormat;
 use super::import_checks::{Demands, Objections};
 use super::plan_text::Verb;
-use super::text::counted;
 use super::{Spelling, open};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;

@@ -1,11 +1,11 @@
 //! Finds each reason to refuse an import or an atomic undo, before its first write.
 
 use bytes::Bytes;
+use quorate_flags::amount::counted;
 use quorate_inspect::file::{Imported, Overreach, Subject};
 use quorate_inspect::{ByteLimit, Misfit, Plan};
 
 use super::plan_text::Verb;
-use super::text::counted;
 use crate::failure::{Exit, Failure};
 
 /// The number of oversized keys that are named.

@@ -4,15 +4,15 @@ use std::ffi::OsString;
 
 use bytes::Bytes;
 use clap::{Args, ValueEnum};
+use quorate_flags::amount::{binary_size, counted};
 use quorate_inspect::{Entry, Search, Within};
 use serde_json::json;
 
-use super::text::{counted, escaped};
+use super::text::escaped;
 use super::{JsonList, TreeArgs, enter_directory, open, page_limit, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{Format, print, tell};
-use crate::values::binary_size;
 
 #[derive(Args, Debug)]
 pub struct LsArgs {

@@ -1,9 +1,10 @@
 //! A plan, its warnings and its outcome as text.
 
 use bytes::Bytes;
+use quorate_flags::amount::counted;
 use quorate_inspect::{Change, Outcome, Plan, Reason, Risk, Summary, Warning};
 
-use super::text::{DiffWriter, counted, escaped};
+use super::text::{DiffWriter, escaped};
 use crate::failure::Failure;
 
 /// The maximum number of keys that each list shows without `--dry-run`.

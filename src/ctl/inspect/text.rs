@@ -9,6 +9,7 @@ use console::Style;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use icu_properties::CodePointSetData;
 use icu_properties::props::DefaultIgnorableCodePoint;
+use quorate_flags::amount::binary_size;
 use quorate_inspect::span::shared_length;
 use quorate_inspect::{Change, Value};
 use similar::{ChangeTag, TextDiff};
@@ -16,7 +17,6 @@ use similar::{ChangeTag, TextDiff};
 use super::object_text::{ObjectChange, has_secret};
 use crate::failure::Failure;
 use crate::output::is_printable;
-use crate::values::binary_size;
 
 /// The timeout after which the line diff falls back to a non-minimal result.
 const DIFF_TIME: Duration = Duration::from_secs(1);
@@ -77,11 +77,6 @@ pub fn escaped_letters(bytes: &[u8], hex: bool) -> String {
 /// The reverse of [`escaped`].
 pub fn unescaped(text: &[u8]) -> Result<Bytes, Failure> {
     quorate_flags::value::unescaped(text).map(Bytes::from).map_err(Failure::arguments)
-}
-
-/// Formats a count with its noun: `1 key`, `2 keys`.
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Truncates a long line to the part around its first difference from `other`.

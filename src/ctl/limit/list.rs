@@ -7,6 +7,7 @@ use clap::Args;
 use quorate_client::methods;
 use quorate_config::limits;
 use quorate_core::limits::{Measure, NAMES_MAX, NEARLY_FULL, share};
+use quorate_flags::amount::binary_size;
 use quorate_flags::duration::GoDuration;
 use quorate_health::limits::{LimitRow, Miss, NameRow, Overview, RuleRow};
 use quorate_proto::quoratepb as pb;
@@ -16,7 +17,6 @@ use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{drawn, line, print};
 use crate::program::wants_json;
-use crate::values::binary_size;
 
 /// The limit for each of the two phases of a trial, in which a member observes requests and then
 /// counts keys.

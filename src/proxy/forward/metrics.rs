@@ -1,39 +1,54 @@
 //! The metrics of the proxy, under etcd's names.
 
-use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::time::Duration;
 
 use http::{Method, StatusCode};
-use parking_lot::Mutex;
+use quorate_telemetry::metrics::{CounterVec, HistogramVec, ProxyPage};
 
-/// The number of histogram buckets. Their upper bounds, in seconds, double from one to the next.
-const BUCKETS: usize = 13;
-const FIRST_BUCKET: f64 = 0.0005;
+/// The upper bounds of the histogram's buckets, in seconds.
+const BOUNDS: [f64; 13] =
+    [0.0005, 0.001, 0.002, 0.004, 0.008, 0.016, 0.032, 0.064, 0.128, 0.256, 0.512, 1.024, 2.048];
 
 /// Why a request was dropped.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, Debug)]
 pub(super) enum DropReason {
     ZeroEndpoints,
     SendingFailed,
 }
 
-#[derive(Default)]
-pub(super) struct Metrics(Mutex<Counts>);
-
-#[derive(Default)]
-struct Counts {
-    requests: BTreeMap<&'static str, u64>,
-    handled: BTreeMap<(&'static str, u16), u64>,
-    dropped: BTreeMap<(&'static str, DropReason), u64>,
-    times: BTreeMap<&'static str, Times>,
+pub(super) struct Metrics {
+    page: ProxyPage,
+    requests: CounterVec,
+    handled: CounterVec,
+    dropped: CounterVec,
+    times: HistogramVec,
 }
 
-#[derive(Default)]
-struct Times {
-    buckets: [u64; BUCKETS],
-    count: u64,
-    sum: f64,
+impl Default for Metrics {
+    fn default() -> Self {
+        let page = ProxyPage::default();
+        let counter = |name, labels, help| page.registry.register(name, labels, &[], help);
+        Metrics {
+            requests: counter("etcd_proxy_requests_total", &["method"], "Requests that came in."),
+            handled: counter(
+                "etcd_proxy_handled_total",
+                &["method", "code"],
+                "Requests that a member has answered.",
+            ),
+            dropped: counter(
+                "etcd_proxy_dropped_total",
+                &["method", "proxying_error"],
+                "Requests that reached no member.",
+            ),
+            times: page.registry.register(
+                "etcd_proxy_handling_duration_seconds",
+                &["method"],
+                &BOUNDS,
+                "Time until a member has answered.",
+            ),
+            page,
+        }
+    }
 }
 
 /// Returns the label for a method. Unknown methods share one label, because clients could otherwise
@@ -54,76 +69,24 @@ fn name(method: &Method) -> &'static str {
 
 impl Metrics {
     pub(super) fn came(&self, method: &Method) {
-        *self.0.lock().requests.entry(name(method)).or_default() += 1;
+        self.requests.with(&[name(method)]).increment(1);
     }
 
     pub(super) fn handled(&self, method: &Method, status: StatusCode, took: Duration) {
-        let (method, took) = (name(method), took.as_secs_f64());
-        let mut counts = self.0.lock();
-        *counts.handled.entry((method, status.as_u16())).or_default() += 1;
-        let times = counts.times.entry(method).or_default();
-        times.count += 1;
-        times.sum += took;
-        let mut bound = FIRST_BUCKET;
-        for bucket in &mut times.buckets {
-            *bucket += u64::from(took <= bound);
-            bound *= 2.0;
-        }
+        self.handled.with(&[name(method), status.as_str()]).increment(1);
+        self.times.with(&[name(method)]).record(took);
     }
 
     pub(super) fn dropped(&self, method: &Method, why: DropReason) {
-        *self.0.lock().dropped.entry((name(method), why)).or_default() += 1;
+        let why = match why {
+            DropReason::ZeroEndpoints => "zero_endpoints",
+            DropReason::SendingFailed => "failed_sending_request",
+        };
+        self.dropped.with(&[name(method), why]).increment(1);
     }
 
     /// Renders the metrics in Prometheus's text format.
     pub(super) fn page(&self) -> String {
-        let counts = self.0.lock();
-        let mut page = String::new();
-        // Writing into a string cannot fail.
-        let head = |page: &mut String, name: &str, kind: &str, help: &str| {
-            let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}");
-        };
-        head(
-            &mut page,
-            "etcd_proxy_requests_total",
-            "counter",
-            "Counter requests incoming by method.",
-        );
-        for (method, count) in &counts.requests {
-            let _ = writeln!(page, "etcd_proxy_requests_total{{method=\"{method}\"}} {count}");
-        }
-        let help = "Counter of requests fully handled (by authoritative servers)";
-        head(&mut page, "etcd_proxy_handled_total", "counter", help);
-        for ((method, code), count) in &counts.handled {
-            let labels = format!("code=\"{code}\",method=\"{method}\"");
-            let _ = writeln!(page, "etcd_proxy_handled_total{{{labels}}} {count}");
-        }
-        let help = "Counter of requests dropped on the proxy.";
-        head(&mut page, "etcd_proxy_dropped_total", "counter", help);
-        for ((method, why), count) in &counts.dropped {
-            let why = match why {
-                DropReason::ZeroEndpoints => "zero_endpoints",
-                DropReason::SendingFailed => "failed_sending_request",
-            };
-            let labels = format!("method=\"{method}\",proxying_error=\"{why}\"");
-            let _ = writeln!(page, "etcd_proxy_dropped_total{{{labels}}} {count}");
-        }
-        let name = "etcd_proxy_handling_duration_seconds";
-        let help = "Bucketed histogram of handling time of successful events (non-watches), by method (GET/PUT etc.).";
-        head(&mut page, name, "histogram", help);
-        for (method, times) in &counts.times {
-            let mut bound = FIRST_BUCKET;
-            for bucket in times.buckets {
-                let _ =
-                    writeln!(page, "{name}_bucket{{method=\"{method}\",le=\"{bound}\"}} {bucket}");
-                bound *= 2.0;
-            }
-            let Times { count, sum, .. } = times;
-            let _ = writeln!(page, "{name}_bucket{{method=\"{method}\",le=\"+Inf\"}} {count}");
-            let _ = writeln!(page, "{name}_sum{{method=\"{method}\"}} {sum}");
-            let _ = writeln!(page, "{name}_count{{method=\"{method}\"}} {count}");
-        }
-        page.push_str(&crate::process::page());
-        page
+        self.page.render()
     }
 }

@@ -157,11 +157,11 @@ impl Calls {
         let question = CacheKey { caller: Caller::of(call.headers), request: frame.clone() };
         match self.cache.ask(&question, Instant::now()) {
             Ok(reply) => {
-                self.metrics.cache_hits.add(1);
+                self.metrics.cache_hits.increment(1);
                 Ok(reply)
             }
             Err(asked) => {
-                self.metrics.cache_misses.add(1);
+                self.metrics.cache_misses.increment(1);
                 let reply = self.strip_range(call.ask(methods::RANGE, frame).await?)?;
                 let keys = Keys { key: request.key, end: request.range_end };
                 let now = Instant::now();

@@ -1,33 +1,50 @@
 //! The metrics of the proxy, under etcd's names.
 
-use std::fmt::Write;
-use std::sync::atomic::{AtomicU64, Ordering};
+use metrics::{Counter, Gauge};
+use quorate_telemetry::metrics::ProxyPage;
 
-#[derive(Default)]
 pub(crate) struct Metrics {
+    page: ProxyPage,
     /// The number of client watchers minus the number of upstream watchers.
-    watchers_shared: AtomicU64,
-    pub(crate) events_shared: Count,
-    pub(crate) cache_hits: Count,
-    pub(crate) cache_misses: Count,
-    pub(crate) leased_keys: Count,
-    pub(crate) leased_reads: Count,
+    watchers_shared: Gauge,
+    cached_keys: Gauge,
+    pub(crate) events_shared: Counter,
+    pub(crate) cache_hits: Gauge,
+    pub(crate) cache_misses: Gauge,
+    pub(crate) leased_keys: Gauge,
+    pub(crate) leased_reads: Counter,
 }
 
-#[derive(Default)]
-pub(crate) struct Count(AtomicU64);
-
-impl Count {
-    pub(crate) fn add(&self, number: u64) {
-        self.0.fetch_add(number, Ordering::Relaxed);
-    }
-
-    pub(crate) fn set(&self, number: u64) {
-        self.0.store(number, Ordering::Relaxed);
-    }
-
-    fn get(&self) -> u64 {
-        self.0.load(Ordering::Relaxed)
+impl Default for Metrics {
+    fn default() -> Self {
+        let page = ProxyPage::default();
+        let gauge = |name, help| page.registry.register(name, &[], &[], help);
+        let counter = |name, help| page.registry.register(name, &[], &[], help);
+        Metrics {
+            watchers_shared: gauge(
+                "etcd_grpc_proxy_watchers_coalescing_total",
+                "Watchers that share the upstream watcher of another.",
+            ),
+            events_shared: counter(
+                "etcd_grpc_proxy_events_coalescing_total",
+                "Events that were sent to such watchers.",
+            ),
+            cached_keys: gauge("etcd_grpc_proxy_cache_keys_total", "Keys and ranges in the cache."),
+            cache_hits: gauge("etcd_grpc_proxy_cache_hits_total", "Reads that the cache answered."),
+            cache_misses: gauge(
+                "etcd_grpc_proxy_cache_misses_total",
+                "Reads that missed the cache.",
+            ),
+            leased_keys: gauge(
+                "quorate_grpc_proxy_leased_keys",
+                "Keys that this proxy owns, with --experimental-leasing-prefix.",
+            ),
+            leased_reads: counter(
+                "quorate_grpc_proxy_leased_reads_total",
+                "Reads of owned keys that were answered from memory.",
+            ),
+            page,
+        }
     }
 }
 
@@ -35,63 +52,16 @@ impl Metrics {
     /// Updates a group's share of the gauge from `counted` to `now`. Both are counts of client
     /// watchers and of feeds.
     pub(crate) fn count_watchers(&self, counted: &mut (usize, usize), now: (usize, usize)) {
-        let shared = |(watchers, feeds): (usize, usize)| watchers.saturating_sub(feeds) as u64;
+        let shared = |(watchers, feeds): (usize, usize)| watchers.saturating_sub(feeds) as f64;
         let (before, after) = (shared(std::mem::replace(counted, now)), shared(now));
         if before != after {
-            self.watchers_shared.fetch_add(after.wrapping_sub(before), Ordering::Relaxed);
+            self.watchers_shared.increment(after - before);
         }
     }
 
     /// Renders the metrics in Prometheus's text format.
     pub(crate) fn page(&self, cached: usize) -> String {
-        let mut page = String::new();
-        for (name, kind, help, value) in [
-            (
-                "etcd_grpc_proxy_watchers_coalescing_total",
-                "gauge",
-                "Total number of current watchers coalescing",
-                self.watchers_shared.load(Ordering::Relaxed),
-            ),
-            (
-                "etcd_grpc_proxy_events_coalescing_total",
-                "counter",
-                "Total number of events coalescing",
-                self.events_shared.get(),
-            ),
-            (
-                "etcd_grpc_proxy_cache_keys_total",
-                "gauge",
-                "Total number of keys/ranges cached",
-                cached as u64,
-            ),
-            (
-                "etcd_grpc_proxy_cache_hits_total",
-                "gauge",
-                "Total number of cache hits",
-                self.cache_hits.get(),
-            ),
-            (
-                "etcd_grpc_proxy_cache_misses_total",
-                "gauge",
-                "Total number of cache misses",
-                self.cache_misses.get(),
-            ),
-            (
-                "quorate_grpc_proxy_leased_keys",
-                "gauge",
-                "Keys that this proxy owns, with --experimental-leasing-prefix",
-                self.leased_keys.get(),
-            ),
-            (
-                "quorate_grpc_proxy_leased_reads_total",
-                "counter",
-                "Reads of owned keys that were answered from memory",
-                self.leased_reads.get(),
-            ),
-        ] {
-            let _ = writeln!(page, "# HELP {name} {help}\n# TYPE {name} {kind}\n{name} {value}");
-        }
-        page.push_str(&crate::process::page());
-        page
+        self.cached_keys.set(cached as f64);
+        self.page.render()
     }
 }

@@ -29,11 +29,11 @@ use rustc_hash::FxHashMap;
 
 pub use client_certificates::{CertificateInUse, ClientCertificate};
 pub use grpc::{CODES, CallType, GrpcCall, Method, ReceivedCounter};
-pub use process::{OpenFiles, anonymous_bytes, resident_bytes};
-pub use registry::{CounterVec, FloatCounter, GaugeVec, HistogramVec};
+pub use process::{OpenFiles, ProxyPage, anonymous_bytes, resident_bytes};
+pub use registry::{CounterVec, FloatCounter, GaugeVec, HistogramVec, Registry};
 pub use space::Space;
 
-use registry::{Instrument, Registry, exponential};
+use registry::{Instrument, exponential};
 
 /// The metrics that stay at zero, each with the reason. They are exported because etcd has them,
 /// and dashboards may query them.

@@ -2,10 +2,12 @@
 
 use std::fs;
 
+use metrics::Gauge;
 use nix::sys::resource::{Resource, UsageWho, getrlimit, getrusage};
 use nix::sys::time::TimeValLike;
 
 use super::Metrics;
+use super::registry::{FloatCounter, Registry};
 
 /// Clock ticks per second in /proc. Linux always reports 100 to user space.
 const TICKS_PER_SECOND: f64 = 100.0;
@@ -41,6 +43,46 @@ pub fn anonymous_bytes() -> u64 {
     status_field(&status, "RssAnon:").map_or(0, |kib| kib as u64 * 1024)
 }
 
+fn set_cpu_seconds(counter: &FloatCounter) {
+    if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
+        counter.set((usage.user_time() + usage.system_time()).num_microseconds() as f64 / 1e6);
+    }
+}
+
+/// The metrics page of a proxy: what it registers, and its CPU time, memory and open files.
+pub struct ProxyPage {
+    pub registry: Registry,
+    cpu_seconds: FloatCounter,
+    resident_bytes: Gauge,
+    open_fds: Gauge,
+}
+
+impl Default for ProxyPage {
+    fn default() -> Self {
+        let registry = Registry::default();
+        let gauge = |name, help| registry.register(name, &[], &[], help);
+        let cpu_help = "CPU time, user and system.";
+        ProxyPage {
+            cpu_seconds: registry.register("process_cpu_seconds_total", &[], &[], cpu_help),
+            resident_bytes: gauge("process_resident_memory_bytes", "Resident memory (RSS)."),
+            open_fds: gauge("process_open_fds", "Open file descriptors."),
+            registry,
+        }
+    }
+}
+
+impl ProxyPage {
+    /// Returns all samples in Prometheus' text format.
+    pub fn render(&self) -> String {
+        set_cpu_seconds(&self.cpu_seconds);
+        self.resident_bytes.set(resident_bytes() as f64);
+        if let Ok(files) = OpenFiles::count() {
+            self.open_fds.set(files.used as f64);
+        }
+        self.registry.render()
+    }
+}
+
 impl Metrics {
     /// Updates the process metrics. A metric that cannot be read keeps its last value.
     pub(super) fn refresh_process(&self) {
@@ -53,10 +95,7 @@ impl Metrics {
         if let Ok(cpus) = std::thread::available_parallelism() {
             self.cpus.set(cpus.get() as f64);
         }
-        if let Ok(usage) = getrusage(UsageWho::RUSAGE_SELF) {
-            let us = (usage.user_time() + usage.system_time()).num_microseconds();
-            self.process_cpu_seconds.set(us as f64 / 1e6);
-        }
+        set_cpu_seconds(&self.process_cpu_seconds);
         if let Ok((limit, _)) = getrlimit(Resource::RLIMIT_AS) {
             self.process_virtual_max_bytes.set(limit as f64);
         }

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
+use quorate_flags::amount::counted;
 
 use super::entry::Entry;
 use super::filter::Filter;
-use super::text::{counted, time, word};
+use super::text::{time, word};
 
 /// The coverage of each member's log. Files may be added in any order.
 #[derive(Default)]

@@ -13,12 +13,12 @@ use std::process::ExitCode;
 
 use clap::Args;
 use jiff::Timestamp;
+use quorate_flags::amount::counted;
 use quorate_flags::time::{self, UnixMs};
 
 use self::entry::Entry;
 use self::filter::{Filter, Match};
 use self::holes::Coverage;
-use self::text::counted;
 use crate::error::UtlError;
 use crate::output::{print, tell};
 

@@ -2,6 +2,7 @@
 //! names come from clients, so they are all escaped.
 
 use jiff::Timestamp;
+use quorate_flags::amount::counted;
 use quorate_inspect::span::prefix_end;
 
 use super::entry::{Entry, KeyOp};
@@ -12,10 +13,6 @@ const KEYS_MAX: usize = 10;
 
 pub fn time(time: Timestamp) -> String {
     quorate_flags::time::local(time.as_millisecond())
-}
-
-pub fn counted(count: u64, noun: &str) -> String {
-    format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
 /// Returns `text`, quoted unless it is a plain word.

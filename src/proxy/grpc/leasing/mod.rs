@@ -72,7 +72,7 @@ impl Leasing {
     fn with<R: IntoIterator<Item = Release>>(&self, act: impl FnOnce(&mut Table, Instant) -> R) {
         let mut table = self.table.lock();
         let released = act(&mut table, Instant::now());
-        self.metrics.leased_keys.set(table.len() as u64);
+        self.metrics.leased_keys.set(table.len() as f64);
         drop(table);
         for release in released {
             // The receiver lives as long as the process.

@@ -51,7 +51,7 @@ impl Leasing {
             if let Some(kv) = table.known(&request.key, now) {
                 let header = Some(table.header());
                 drop(table);
-                self.metrics.leased_reads.add(1);
+                self.metrics.leased_reads.increment(1);
                 return Some(RangeResponse { header, ..answer::range(request, kv) });
             }
             // A member can serve a serializable read from its local state, whereas acquiring the
@@ -98,7 +98,7 @@ impl Leasing {
         let reply = answer::txn(request, |key| table.known(key, now))?;
         let header = Some(table.header());
         drop(table);
-        self.metrics.leased_reads.add(1);
+        self.metrics.leased_reads.increment(1);
         Some(TxnResponse { header, ..reply })
     }
 }

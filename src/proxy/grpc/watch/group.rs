@@ -319,7 +319,7 @@ impl Group {
                 let _ = upstream_watch.send_message(&WatchRequest { request_union: Some(request) });
             }
         }
-        self.watches.metrics.events_shared.add(event_replies.saturating_sub(1));
+        self.watches.metrics.events_shared.increment(event_replies.saturating_sub(1));
         full.into_iter().for_each(|stream| self.sharing.filled(stream));
         let (watchers, feeds) = self.sharing.counts();
         self.watches.metrics.count_watchers(&mut self.counted, (watchers, feeds));
