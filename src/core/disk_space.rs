@@ -282,8 +282,9 @@ pub struct Notice {
     pub is_stalled: bool,
     /// Whether it leads, but cannot apply. It then needs the `applied` of the responses.
     pub is_stuck: bool,
-    /// Whether it is short, and its peers may lift its NOSPACE alarm once a quorum has room.
-    pub may_lift: bool,
+    /// Whether it is short, and its peers may disarm its NOSPACE alarm once a quorum has room.
+    #[serde(rename = "mayLift")]
+    pub may_disarm: bool,
     /// `None` if no delete could fill the disk.
     pub delete_room: Option<DeleteRoom>,
     pub applied: u64,
@@ -338,7 +339,7 @@ impl Peer {
 /// What the members' disk space means for this member's writes, and for its own NOSPACE alarm.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Verdict {
-    /// The alarm may be lifted.
+    /// The alarm may be disarmed.
     #[default]
     Room,
     /// This member is short of space, and does not know whether a quorum has enough space. The
@@ -476,7 +477,7 @@ mod tests {
     }
 
     #[test]
-    fn the_alarm_needs_evidence_to_be_raised_and_to_be_lifted() {
+    fn the_alarm_needs_evidence_to_be_raised_and_to_be_disarmed() {
         let (room, short) = (Some(true), Some(false));
         assert_eq!(Verdict::of(true, &[short]), Verdict::Full);
         assert_eq!(Verdict::of(true, &[short, short, room]), Verdict::Full);

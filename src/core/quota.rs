@@ -5,9 +5,9 @@
 //! loads. `dbSizeInUse` is a different figure, `size_after_reclaim`: it adds the padding that no
 //! defragmentation frees.
 //!
-//! A member lifts the NOSPACE alarm that it raised once both sizes are below 90 % of their limits.
-//! `space_account/` combines that with the disks. An alarm that somebody else raised for the
-//! member's ID stays.
+//! A member disarms the NOSPACE alarm that it raised once both sizes are below 90 % of their
+//! limits. `space_account/` combines that with the disks. An alarm that somebody else raised for
+//! the member's ID stays.
 
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
@@ -133,29 +133,29 @@ impl Quota {
         }
     }
 
-    /// Whether enough space is free to lift a NOSPACE alarm.
+    /// Whether enough space is free to disarm a NOSPACE alarm.
     pub fn is_back(self, sizes: Sizes) -> bool {
         is_back(self.live, sizes.live) && is_back(self.physical, sizes.physical)
     }
 
-    /// Returns the bound on live bytes after an operator has lifted the NOSPACE alarm, or `None` if
-    /// the quota's own bound applies.
+    /// Returns the bound on live bytes after an operator has disarmed the NOSPACE alarm, or `None`
+    /// if the quota's own bound applies.
     ///
-    /// An operator who lifts the alarm may need writes to make space: the Kubernetes API server
+    /// An operator who disarms the alarm may need writes to make space: the Kubernetes API server
     /// puts a key before each of its compactions. In etcd a defragmentation makes this headroom,
     /// because free pages count against the quota until then. Here free pages never count, so when
     /// the alarm is raised the quota is filled with data, and only a compaction can free space.
-    /// Each lifting of the alarm therefore gives headroom: half of the quota on top of the bytes
+    /// Each disarming of the alarm therefore gives headroom: half of the quota on top of the bytes
     /// that are live at that moment. Once enough space is free, the quota applies again. The bound
     /// on physical bytes does not change.
-    pub fn lifted(self, live: u64) -> Option<u64> {
+    pub fn disarmed(self, live: u64) -> Option<u64> {
         self.live.filter(|_| !is_back(self.live, live)).map(|bound| room(bound, live).max(bound))
     }
 
-    /// Like [`Quota::lifted`], for a member that starts without an alarm. If the live bytes exceed
-    /// the quota but are within the headroom of a lifted alarm, then an alarm was lifted before the
-    /// restart.
-    pub fn lifted_before(self, live: u64) -> Option<u64> {
+    /// Like [`Quota::disarmed`], for a member that starts without an alarm. If the live bytes
+    /// exceed the quota but are within the headroom of a disarmed alarm, then an alarm was disarmed
+    /// before the restart.
+    pub fn disarmed_before(self, live: u64) -> Option<u64> {
         let bound = self.live?;
         (bound..room(bound, bound)).contains(&live).then(|| room(bound, live))
     }
@@ -167,14 +167,14 @@ fn is_back(bound: Option<u64>, size: u64) -> bool {
     bound.is_none_or(|bound| u128::from(size) < below(bound))
 }
 
-/// Returns the temporary quota that applies after an alarm is lifted.
+/// Returns the temporary quota that applies after an alarm is disarmed.
 fn room(bound: u64, live: u64) -> u64 {
     live.saturating_add(bound / 2)
 }
 
-/// Decides when a member lifts its own NOSPACE alarm: as soon as its space has recovered, if the
+/// Decides when a member disarms its own NOSPACE alarm: as soon as its space has recovered, if the
 /// member raised the alarm itself. An alarm that somebody else has raised for its ID stays until
-/// somebody lifts it.
+/// somebody disarms it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Recovery {
     /// Whether this member has raised its alarm itself.
@@ -190,7 +190,7 @@ impl Recovery {
         Recovery { own: in_force, in_force }
     }
 
-    /// Whether the member should lift its alarm now. The answer stays true until the alarm has
+    /// Whether the member should disarm its alarm now. The answer stays true until the alarm has
     /// ended.
     ///
     /// `raised` is whether this member has requested the alarm since the last step, `in_force` is
@@ -264,7 +264,7 @@ mod tests {
     /// etcd accepts writes again after each of these sequences, so Quorate has to as well. Sizes
     /// are percentages of the quota.
     #[test]
-    fn who_lifts_the_alarm_gets_room_to_compact() {
+    fn who_disarms_the_alarm_gets_room_to_compact() {
         let quota = Quota { live: Some(100), physical: Some(300) };
         for (steps, live, bound) in [
             ("delete, defrag, disarm: nothing is compacted yet", 99, Some(149)),
@@ -273,7 +273,7 @@ mod tests {
             ("compact, disarm", 20, None),
             ("compact, defrag, disarm", 2, None),
         ] {
-            assert_eq!(quota.lifted(live), bound, "{steps}");
+            assert_eq!(quota.disarmed(live), bound, "{steps}");
             let in_force = Quota { live: bound.or(quota.live), ..quota };
             for physical in [live, 299] {
                 let fits = in_force.exceeded(Sizes { live, physical }, 1).is_none();
@@ -285,15 +285,15 @@ mod tests {
             ("a member that is nearly full, without an alarm", 99, None),
             ("a quota that was lowered below what there is", 150, None),
         ] {
-            assert_eq!(quota.lifted_before(live), bound, "{start}");
+            assert_eq!(quota.disarmed_before(live), bound, "{start}");
         }
         let huge = Quota { live: Some(u64::MAX), physical: None };
-        assert_eq!(huge.lifted(u64::MAX), Some(u64::MAX));
-        assert_eq!((Quota::OFF.lifted(u64::MAX), Quota::OFF.lifted_before(1)), (None, None));
+        assert_eq!(huge.disarmed(u64::MAX), Some(u64::MAX));
+        assert_eq!((Quota::OFF.disarmed(u64::MAX), Quota::OFF.disarmed_before(1)), (None, None));
     }
 
     #[test]
-    fn a_member_lifts_the_alarm_that_it_has_raised() {
+    fn a_member_disarms_the_alarm_that_it_has_raised() {
         let mut recovery = Recovery::new(false);
         assert!(!recovery.step(true, false, true), "it is not in force yet");
         assert!(!recovery.step(false, true, false), "nothing is free yet");
@@ -303,7 +303,7 @@ mod tests {
         assert!(!recovery.step(false, true, true), "somebody else has raised this one");
         assert!(!recovery.step(false, false, true));
         assert!(!recovery.step(true, false, true) && recovery.step(false, true, true), "once more");
-        // Lifted by hand and raised again between two steps.
+        // Disarmed by hand and raised again between two steps.
         assert!(!recovery.step(true, true, false) && recovery.step(false, true, true));
         assert!(Recovery::new(true).step(false, true, true), "it was there at the start");
     }

@@ -95,8 +95,8 @@ pub enum Command {
     Put(PutArgs),
     /// Run several requests as a single transaction
     ///
-    /// Standard input has three parts: comparisons, the requests for the case that all of them hold, and the requests for
-    /// the other case. An empty line ends each part.
+    /// Standard input has three parts: comparisons, the requests for the case that all of them
+    /// hold, and the requests for the other case. An empty line ends each part.
     ///
     ///   mod("key1") > "0"
     ///
@@ -105,8 +105,8 @@ pub enum Command {
     ///   put key1 "created"
     ///   put key2 "also created"
     ///
-    /// A comparison compares the value, version, create revision, mod revision or lease of a key: val, ver, create, mod,
-    /// lease, each by =, !=, < or >.
+    /// A comparison compares the value, version, create revision, mod revision or lease of a key:
+    /// val, ver, create, mod, lease, each by =, !=, < or >.
     #[command(override_usage = "txn [flags]", verbatim_doc_comment)]
     Txn(TxnArgs),
     /// Print changes of keys as they happen
@@ -198,7 +198,7 @@ pub enum Command {
     /// Check whether members can be stopped without losing quorum
     ///
     /// Observes an etcd or Quorate cluster for the --stable-for period. The exit code is 0 if the
-    /// remaining sound voters form a quorum, no member's data differs, all running members are
+    /// remaining healthy voters form a quorum, no member's data differs, all running members are
     /// connected to each other, none knows that it would not start again, and no other maintenance
     /// holds the lock. Otherwise it is 1.
     ///

@@ -42,7 +42,7 @@ pub enum MemberCommand {
     /// Perform a rolling restart by running a restart command for each member in turn
     ///
     /// Restarts the learners first, then the followers, then the leader. All members must be
-    /// sound before and after each restart. The command runs with QUORATE_MEMBER,
+    /// healthy before and after each restart. The command runs with QUORATE_MEMBER,
     /// QUORATE_MEMBER_ID and QUORATE_MEMBER_HOST in its environment.
     #[command(override_usage = "roll [flags] -- <command> [arguments]")]
     Roll(RollArgs),

@@ -304,12 +304,13 @@ impl Report {
     }
 
     async fn add_lock(&mut self, access: &Access, cluster: &Cluster) {
-        let is_sound = |member: &Member| cluster.health.counts_on(member.id);
-        let sound = cluster.voters().filter(|voter| is_sound(voter) && cluster.leader.is_some());
-        let Some(server) = sound.filter_map(|voter| voter.server.as_ref()).next() else {
+        let is_healthy = |member: &Member| cluster.health.counts_on(member.id);
+        let healthy =
+            cluster.voters().filter(|voter| is_healthy(voter) && cluster.leader.is_some());
+        let Some(server) = healthy.filter_map(|voter| voter.server.as_ref()).next() else {
             return self.skip("the maintenance lock", "no voter can read it");
         };
-        match in_time(access, Lock::read(&server.client, cluster, is_sound)).await {
+        match in_time(access, Lock::read(&server.client, cluster, is_healthy)).await {
             Ok(lock) => self.lock = lock.command.into_iter().chain(lock.reservations).collect(),
             Err(error) => self.skip("the maintenance lock", error.message),
         }

@@ -292,11 +292,11 @@ fn of_certificates(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Prob
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::test_support::{NOW, sound};
+    use crate::test_support::{NOW, healthy};
 
     /// Returns the problem titles of a three-member cluster whose first member has these `metrics`.
     fn titles(metrics: &str, change: impl FnOnce(&mut Cluster)) -> Vec<String> {
-        let mut cluster = sound(3, metrics);
+        let mut cluster = healthy(3, metrics);
         change(&mut cluster);
         cluster.judge();
         cluster.problems.into_iter().map(|problem| problem.title).collect()
@@ -410,7 +410,7 @@ mod tests {
                  quorate_limit_last_refusal_timestamp_seconds{{rule=\"flood\"}} {NOW}",
                 String::from_iter(modes.iter().map(info))
             );
-            let (problems, notes) = of_limits(&sound(3, &page));
+            let (problems, notes) = of_limits(&healthy(3, &page));
             (problems.len(), notes.len())
         };
         assert_eq!(counts(&[]), (2, 0));

@@ -9,7 +9,7 @@ pub const NOW: u64 = 1_000_000;
 /// Returns a cluster of members `m1`, `m2` and so on, with peer TLS, at index 10 and with a quota
 /// of 100 bytes. `m1` is the leader, and also exports the lines in `metrics`. `judge` has not been
 /// called yet.
-pub fn sound(size: u64, metrics: &str) -> Cluster {
+pub fn healthy(size: u64, metrics: &str) -> Cluster {
     let page = |id| {
         let mut page =
             "quorate_db_live_bytes 0\nquorate_build_info{version=\"0.5.0\"} 1\n".to_owned();

@@ -220,7 +220,7 @@ fn ids(members: &[Member], wanted: impl Fn(State) -> bool) -> Vec<Id> {
 mod tests {
     use super::*;
     use crate::Metrics;
-    use crate::test_support::sound;
+    use crate::test_support::healthy;
 
     /// What flows between the observed member and the last one, and what the gauge says of it.
     #[derive(Clone, Copy)]
@@ -270,7 +270,7 @@ mod tests {
             page += &format!("etcd_network_peer_received_bytes_total{{From=\"0\"}} {heartbeats}");
             let mut metrics = Metrics::read(&page);
             metrics.signs.traffic.as_mut().unwrap().at = began + Duration::from_secs(second);
-            let mut members = sound(size, "").members;
+            let mut members = healthy(size, "").members;
             members[own as usize - 1].metrics = Some(metrics);
             if !link.answers {
                 members[size as usize - 1].state = State::Down;

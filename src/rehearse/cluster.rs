@@ -30,8 +30,8 @@ pub fn check(cluster: &Cluster) -> Result<String, Stop> {
         ));
     }
     Ok(match cluster.health.may_stop {
-        0 => "all members are sound, but with so few voters the cluster stops during a swap"
+        0 => "all members are healthy, but with so few voters the cluster stops during a swap"
             .to_owned(),
-        count => format!("all members are sound and connected, and {count} may stop"),
+        count => format!("all members are healthy and connected, and {count} may stop"),
     })
 }

@@ -64,7 +64,7 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
             "Clients see the behaviour of etcd 3.7. Without --hold-cluster-version, the cluster \
              version rises once the last etcd has gone, and your etcd no longer starts on the data.",
         ),
-        (true, "The space quota counts live bytes, and a member lifts its own NOSPACE alarm."),
+        (true, "The space quota counts live bytes, and a member disarms its own NOSPACE alarm."),
         (true, "Most go_* metrics are missing. Use process_* in dashboards and alerts."),
         (has_peers, "Requests wait through a leader change, and fail at once without a quorum."),
         (has_peers, "A damaged or wiped member repairs itself from a peer (--auto-repair)."),

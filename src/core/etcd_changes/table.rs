@@ -110,7 +110,7 @@ pub const CHANGES: &[Change] = &[
     Change {
         id: "alarms",
         since: GUARDED,
-        what: "The list of alarms needs a login. Raising or lifting one needs the role root.",
+        what: "The list of alarms needs a login. Raising or disarming one needs the role root.",
         hits: "",
         scope: Scope::Auth,
         decision: Follows {

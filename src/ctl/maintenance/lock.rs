@@ -34,7 +34,7 @@ pub fn trouble(done: &str, failed: &ClientError) -> String {
 
 /// `cluster` is the last survey of `observer`.
 pub async fn read(observer: &Observer, cluster: &Cluster) -> Result<Lock, ClientError> {
-    Lock::read(&observer.client(cluster), cluster, |member| observer.is_sound(member)).await
+    Lock::read(&observer.client(cluster), cluster, |member| observer.is_healthy(member)).await
 }
 
 fn lost() -> Failure {

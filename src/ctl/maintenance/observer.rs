@@ -26,7 +26,7 @@ const TELL_EVERY: Duration = Duration::from_secs(5);
 
 #[derive(Args, Debug)]
 pub struct ObserverArgs {
-    /// How long members must stay sound; a lost connection can take 5s to detect
+    /// How long members must stay healthy; a lost connection can take 5s to detect
     #[arg(long, value_name = "duration", value_parser = duration, default_value = "10s")]
     stable_for: Duration,
     /// Also fail if any check cannot be confirmed, such as etcd's peer certificates or free space
@@ -114,16 +114,16 @@ impl Observer {
         }
     }
 
-    /// Returns a client of the sound voters. If there is none, it has the user's endpoints.
+    /// Returns a client of the healthy voters. If there is none, it has the user's endpoints.
     pub fn client(&self, cluster: &Cluster) -> Client {
-        let sound = cluster.voters().filter(|voter| cluster.health.counts_on(voter.id));
-        let endpoints = Vec::from_iter(sound.filter_map(|voter| voter.endpoint.clone()));
+        let healthy = cluster.voters().filter(|voter| cluster.health.counts_on(voter.id));
+        let endpoints = Vec::from_iter(healthy.filter_map(|voter| voter.endpoint.clone()));
         if endpoints.is_empty() { self.target.client() } else { self.target.client_of(&endpoints) }
     }
 
-    /// Whether `member` has been sound for a full stability window.
-    pub fn is_sound(&self, member: &Member) -> bool {
-        self.window.is_sound(member.id)
+    /// Whether `member` has been healthy for a full stability window.
+    pub fn is_healthy(&self, member: &Member) -> bool {
+        self.window.is_healthy(member.id)
     }
 
     /// Makes every later wait fail at once if the members are not those of `cluster`.
@@ -192,7 +192,7 @@ impl Observer {
             match (self.window.answer(goal), found) {
                 (Answer::Yes, Ok(cluster)) => return Ok(cluster),
                 (Answer::NotYet { since }, _) if since > deadline => {
-                    let reason = "the leader has changed, or a member was not sound all the time";
+                    let reason = "the leader has changed, or a member was not healthy all the time";
                     return Err(Unmet::late([vec![reason.to_owned()], self.lapses()].concat()));
                 }
                 (Answer::No(reasons), _) if now >= deadline => {

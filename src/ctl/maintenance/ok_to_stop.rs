@@ -24,7 +24,7 @@ use crate::values::{GoDuration, duration};
 pub struct OkToStopArgs {
     members: Vec<String>,
     /// Take the maintenance lock with the yes. It ends when the members have restarted and are
-    /// sound, or after this time, such as 15m
+    /// healthy, or after this time, such as 15m
     // An `OsString` keeps an empty value, which must not turn into a yes without the lock.
     #[arg(long, value_name = "duration")]
     lock: Option<OsString>,
@@ -97,7 +97,7 @@ pub async fn run(args: OkToStopArgs, globals: &Globals) -> Result<(), Failure> {
         warnings.iter().for_each(|warning| tell(format_args!("warning: {warning}")));
         let names = names.join(", ");
         say(format!(
-            "Yes, {names} may stop: a quorum of other voters was sound for {stable_for}."
+            "Yes, {names} may stop: a quorum of other voters was healthy for {stable_for}."
         ))?;
         yes.describe_lock(lock.unwrap_or_default())?;
     } else {
@@ -129,7 +129,7 @@ impl Yes {
             };
             let name = member.called();
             let end = match member.start_time() {
-                Some(_) => format!("when {name} has restarted and is sound, or after {time}"),
+                Some(_) => format!("when {name} has restarted and is healthy, or after {time}"),
                 None => format!("only after {time}, because no restart of {name} could be seen"),
             };
             say(format!("The lock ends {end}; {}.", reservation.way_out()))?;

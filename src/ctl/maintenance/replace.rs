@@ -347,7 +347,7 @@ impl Replace<'_> {
                 }
                 say(format!("Waiting until {} runs and keeps up.", self.plan.new_name))
             }
-            _ => say("Waiting until the members are sound.".to_owned()),
+            _ => say("Waiting until the members are healthy.".to_owned()),
         }
     }
 
@@ -357,9 +357,9 @@ impl Replace<'_> {
             Some(old) if old.state != State::Down => Err(format!("{} is back", old.called())),
             _ => Ok(()),
         };
-        let sound = self.observer.wait(&Goal::AllBut(excused), self.wait, stays_down).await;
+        let healthy = self.observer.wait(&Goal::AllBut(excused), self.wait, stays_down).await;
         let cluster =
-            sound.map_err(|it| it.into_failure("not all members are sound", self.wait))?;
+            healthy.map_err(|it| it.into_failure("not all members are healthy", self.wait))?;
         // Do not warn about the lost member in the step that removes it.
         if !(self.plan.is_gone && matches!(step, Step::Remove(_))) {
             self.observer.warn_of_doubts(&cluster)?;

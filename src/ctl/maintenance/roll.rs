@@ -87,7 +87,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
     order.sort_by_key(|it| (Some(it.id) == last.or(cluster.leader), !it.learner));
     order.drain(..order.iter().position(|member| Some(member.id) == from).unwrap_or(0));
     let names = Vec::from_iter(order.iter().map(|member| member.called()));
-    say(format!("Rolling {}, once all members are sound.", names.join(", ")))?;
+    say(format!("Rolling {}, once all members are healthy.", names.join(", ")))?;
     for down in cluster.members.iter().filter(|member| member.state == State::Down) {
         tell(printable(&format!("{} is down: start it, or the roll cannot begin", down.called())));
     }
@@ -119,7 +119,7 @@ pub async fn run(args: RollArgs, globals: &Globals) -> Result<(), Failure> {
         let hints = Vec::from_iter(failure.hint.clone().into_iter().chain(roll.advice(&cluster)));
         if hints.is_empty() { failure } else { failure.hint(hints.join("\n")) }
     })?;
-    say("Done: all members are sound.".to_owned())
+    say("Done: all members are healthy.".to_owned())
 }
 
 fn check_size(cluster: &Cluster, allows_downtime: bool) -> Result<(), Failure> {
@@ -180,11 +180,11 @@ impl Roll<'_> {
             say(format!("{step}: running the command."))?;
             self.observer.start_over();
             self.run_command(&before, member).await?;
-            say(format!("{step}: waiting until it has restarted, and all members are sound."))?;
+            say(format!("{step}: waiting until it has restarted, and all members are healthy."))?;
             let after = self.wait_for_restart(&before, member).await?;
             self.end_turn(&after).await;
             let program = listed(&after, id)?.program().unwrap_or_default();
-            say(format!("{step}: sound, and runs {program}."))?;
+            say(format!("{step}: healthy, and runs {program}."))?;
             self.warn_of_lost_hold(&before, &after, id)?;
             self.left.remove(0);
         }
@@ -204,11 +204,11 @@ impl Roll<'_> {
         let (from, last) = (argument(cluster, id), argument(cluster, last));
         let down = format!(
             "the command for {from} had begun: if {from} is down, start it first, because a roll \
-             waits until all members are sound"
+             waits until all members are healthy"
         );
         let locked = self.reservation.as_ref().map(|reservation| {
             format!(
-                "other maintenance is locked out until {from} has restarted and is sound, or for \
+                "other maintenance is locked out until {from} has restarted and is healthy, or for \
                  up to {}; {}",
                 GoDuration::from(self.reserved_for()),
                 printable(&reservation.way_out())
@@ -221,12 +221,12 @@ impl Roll<'_> {
     }
 
     async fn wait_for_all(&mut self) -> Result<Cluster, Failure> {
-        let sound = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, |_| Ok(())).await;
-        sound.map_err(|unmet| unmet.into_failure("not all members are sound", self.wait))
+        let healthy = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, |_| Ok(())).await;
+        healthy.map_err(|unmet| unmet.into_failure("not all members are healthy", self.wait))
     }
 
-    /// Waits until all members are sound, and none is reserved. Only `--from` takes the place of a
-    /// roll that has stopped at member `id`, because that roll's restart may still be ahead.
+    /// Waits until all members are healthy, and none is reserved. Only `--from` takes the place of
+    /// a roll that has stopped at member `id`, because that roll's restart may still be ahead.
     async fn wait_for_turn(&mut self, id: Id) -> Result<Cluster, Failure> {
         let mut blocked_since = None;
         loop {
@@ -358,9 +358,9 @@ impl Roll<'_> {
                 None => Err(format!("{name} is not back: {note}")),
             }
         };
-        let sound = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, has_restarted).await;
+        let healthy = self.observer.wait(&Goal::AllBut(Vec::new()), self.wait, has_restarted).await;
         let strays = strays.into_inner();
-        let after = sound.map_err(|unmet| {
+        let after = healthy.map_err(|unmet| {
             let failure = unmet.into_failure(&format!("the roll stops at {name}"), self.wait);
             let hint = match &failure.hint {
                 Some(hint) => hint.clone(),

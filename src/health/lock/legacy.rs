@@ -122,7 +122,7 @@ pub(super) async fn read(
     client: &Client,
     cluster: &Cluster,
     found: &[KeyValue],
-    is_sound: impl Fn(&Member) -> bool,
+    is_healthy: impl Fn(&Member) -> bool,
     lock: &mut Lock,
 ) -> Result<(), ClientError> {
     let keys = Keys::of(cluster);
@@ -151,7 +151,7 @@ pub(super) async fn read(
         for command in [OK_TO_STOP, ROLL] {
             let lease = reservation(command, member.id);
             let Found::Foreign(left) = find(client, &keys, lease).await? else { continue };
-            if is_sound(member) && has_restarted(client, lease, member).await? {
+            if is_healthy(member) && has_restarted(client, lease, member).await? {
                 lock.leftovers.push(lease);
             } else {
                 lock.add(holding(lease, command, Some(member), left));

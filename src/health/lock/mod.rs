@@ -4,7 +4,7 @@
 //! - One key says that a *command* runs. A transaction takes it: see [`Holder`].
 //! - A *reservation* says that a member may stop at any moment, so no other may. It outlasts the
 //!   command. No program waits for the member's return: each reader takes the reservation as over
-//!   if the member is sound in another process.
+//!   if the member is healthy in another process.
 //!
 //! `legacy.rs` has the leases by which release 0.6.0 sees the same. The model is
 //! `tests/faults/models/lock.rs`.
@@ -133,7 +133,7 @@ impl Holding {
         let left =
             GoDuration::from(Duration::from_secs(self.seconds_left.div_ceil(60).max(1) * 60));
         format!(
-            "{who} holds the lock until {name} has restarted and is sound, or for up to {left}; \
+            "{who} holds the lock until {name} has restarted and is healthy, or for up to {left}; \
              {way_out}"
         )
     }
@@ -150,14 +150,14 @@ pub struct Lock {
 }
 
 impl Lock {
-    /// Reads the lock, linearizably. `is_sound` judges the members of `cluster`.
+    /// Reads the lock, linearizably. `is_healthy` judges the members of `cluster`.
     ///
     /// # Errors
     /// If a call fails, also for lack of the right to read [`PREFIX`].
     pub async fn read(
         client: &Client,
         cluster: &Cluster,
-        is_sound: impl Fn(&Member) -> bool,
+        is_healthy: impl Fn(&Member) -> bool,
     ) -> Result<Self, ClientError> {
         let (keys, mut lock) = (Keys::of(cluster), Lock::default());
         let mut found = keys.read(client).await?;
@@ -172,7 +172,7 @@ impl Lock {
             }
             let mut record = serde_json::from_slice::<Record>(&kv.value).unwrap_or_default();
             let member = member_id.and_then(|id| cluster.member(id));
-            let is_back = |it: &Member| is_sound(it) && it.process().differs_from(record.process);
+            let is_back = |it: &Member| is_healthy(it) && it.process().differs_from(record.process);
             if member_id.is_some() && member.is_none_or(is_back) {
                 lock.leftovers.push(kv.lease);
                 continue;
@@ -182,7 +182,7 @@ impl Lock {
             let lease = Id(kv.lease.cast_unsigned());
             lock.add(Holding { lease, member_id, seconds_left, record });
         }
-        legacy::read(client, cluster, &found, is_sound, &mut lock).await?;
+        legacy::read(client, cluster, &found, is_healthy, &mut lock).await?;
         Ok(lock)
     }
 

@@ -26,7 +26,7 @@ pub(super) fn connections(cluster: &Cluster, evidence: &mut Evidence) {
         let Some(signs) = signs(member) else {
             let (name, note) = (member.called(), member.note.as_deref().unwrap_or_default());
             let reason = format!("the connections of {name} cannot be seen: {note}");
-            evidence.unsound.push((member.id, reason));
+            evidence.unhealthy.push((member.id, reason));
             silent.push(member);
             continue;
         };

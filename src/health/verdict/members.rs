@@ -43,7 +43,7 @@ pub(super) fn answers(cluster: &Cluster, evidence: &mut Evidence) {
             }
             State::Unknown => {
                 let reason = format!("{name} cannot be asked: {note}");
-                evidence.unsound.push((member.id, reason.clone()));
+                evidence.unhealthy.push((member.id, reason.clone()));
                 evidence.unknown(reason);
             }
         }

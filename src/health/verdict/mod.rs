@@ -97,7 +97,7 @@ pub struct Health {
     objections: Vec<String>,
     /// The members that do not count towards the quorum, each with the reason.
     #[serde(skip)]
-    unsound: BTreeMap<Id, String>,
+    unhealthy: BTreeMap<Id, String>,
 }
 
 /// The evidence against one claim.
@@ -106,7 +106,7 @@ struct Evidence {
     refutations: Vec<Problem>,
     unknowns: Vec<String>,
     objections: Vec<String>,
-    unsound: Vec<(Id, String)>,
+    unhealthy: Vec<(Id, String)>,
 }
 
 impl Evidence {
@@ -122,7 +122,7 @@ impl Evidence {
 
     /// Refutes the claim, and stops `member` from counting towards the quorum.
     fn disqualify(&mut self, member: &Member, problem: Problem) {
-        self.unsound.push((member.id, problem.title.clone()));
+        self.unhealthy.push((member.id, problem.title.clone()));
         self.refute(problem.of(member));
     }
 
@@ -163,15 +163,15 @@ pub(super) fn judge(cluster: &Cluster) -> (Health, Vec<Problem>) {
         };
         health.proofs.push(Proof { claim, statement, verdict, reasons });
         health.objections.extend(evidence.objections);
-        for (id, reason) in evidence.unsound {
-            health.unsound.entry(id).or_insert(reason);
+        for (id, reason) in evidence.unhealthy {
+            health.unhealthy.entry(id).or_insert(reason);
         }
         problems.extend(evidence.refutations);
     }
     health.verdict = health.proofs.iter().map(|proof| proof.verdict).max().unwrap_or_default();
     if health.objections.is_empty() {
-        let sound = cluster.voters().filter(|voter| !health.unsound.contains_key(&voter.id));
-        health.may_stop = sound.count().saturating_sub(cluster.quorum());
+        let healthy = cluster.voters().filter(|voter| !health.unhealthy.contains_key(&voter.id));
+        health.may_stop = healthy.count().saturating_sub(cluster.quorum());
     }
     (health, problems)
 }
@@ -207,7 +207,7 @@ impl Health {
 
     /// Whether this survey has found nothing against the member itself.
     pub fn counts_on(&self, member: Id) -> bool {
-        !self.unsound.contains_key(&member)
+        !self.unhealthy.contains_key(&member)
     }
 
     /// Yields each claim that is not proved, with its reasons.

@@ -3,11 +3,11 @@ use std::time::Duration;
 use super::{Answer, Claim, Goal, Verdict, Window};
 use crate::Id;
 use crate::process::Sameness;
-use crate::test_support::{agree, sound};
+use crate::test_support::{agree, healthy};
 use crate::{Cluster, GivenEndpoint, Metrics, Progress, Silence, State, Status, View};
 
 fn judged(size: u64, change: impl FnOnce(&mut Cluster)) -> Cluster {
-    let mut cluster = sound(size, "");
+    let mut cluster = healthy(size, "");
     change(&mut cluster);
     cluster.judge();
     cluster
@@ -50,7 +50,7 @@ fn claims(cluster: &Cluster, verdict: Verdict) -> Vec<Claim> {
 }
 
 #[test]
-fn a_sound_cluster_is_proved_and_says_how_many_may_stop() {
+fn a_healthy_cluster_is_proved_and_says_how_many_may_stop() {
     for (size, may_stop) in [(1, 0), (2, 0), (3, 1), (4, 1), (5, 2)] {
         let cluster = judged(size, |_| ());
         assert_eq!((cluster.health.verdict, cluster.health.may_stop), (Verdict::Proved, may_stop));
@@ -331,7 +331,7 @@ fn a_snapshot_needs_less_room_if_both_members_compress() {
         format!("quorate_db_live_bytes {}\nquorate_db_stored_bytes {}\n", live << 20, stored << 20)
     };
     for (sender, receiver, is_warned) in [(900, 900, false), (900, 9000, true), (9000, 900, true)] {
-        let mut cluster = sound(3, &sizes(9000, sender));
+        let mut cluster = healthy(3, &sizes(9000, sender));
         let (size, free) = (9000_u64 << 20, 2000_u64 << 20);
         let page = format!(
             "{}quorate_disk_room_bytes {free}\nquorate_disk_size_bytes{{dir=\"data\"}} {size}\n\
@@ -348,7 +348,7 @@ fn a_snapshot_needs_less_room_if_both_members_compress() {
 #[test]
 fn a_member_without_room_for_a_snapshot_gets_a_warning() {
     for (live_mib, is_warned) in [(1900_u64, false), (2100, true)] {
-        let mut cluster = sound(3, &format!("quorate_db_live_bytes {}", live_mib << 20));
+        let mut cluster = healthy(3, &format!("quorate_db_live_bytes {}", live_mib << 20));
         let (size, free) = (9000_u64 << 20, 2000_u64 << 20);
         let page = format!(
             "quorate_db_live_bytes 0\nquorate_disk_room_bytes {free}\n\
@@ -376,7 +376,7 @@ fn a_transfer_is_known_from_its_sender_or_its_receiver() {
         + &lines("direction=\"send\",peer=\"3\"", 50 << 20, 200 << 20)
         + &lines("direction=\"receive\",peer=\"2\"", 8 << 20, 8 << 20);
     let expected = ["m1 has 99 % of a snapshot of 8 MiB", "m3 has 25 % of a snapshot of 200 MiB"];
-    assert_eq!(sound(3, &page).transfers(), expected);
+    assert_eq!(healthy(3, &page).transfers(), expected);
 }
 
 #[test]
@@ -427,7 +427,7 @@ fn the_remedy_for_a_full_disk_follows_the_members_own_figures() {
 
 #[test]
 fn the_room_for_a_snapshot_is_the_members_own_figure() {
-    let mut cluster = sound(3, &format!("quorate_db_live_bytes {}", 100 << 20));
+    let mut cluster = healthy(3, &format!("quorate_db_live_bytes {}", 100 << 20));
     let page = format!(
         "quorate_db_live_bytes 0\nquorate_disk_room_bytes 1e9\n{}\
          quorate_disk_size_bytes{{dir=\"data\"}} 2e9\nquorate_disk_free_bytes{{dir=\"data\"}} 1e9",
@@ -449,7 +449,7 @@ fn a_probe_proves_the_disks_only_of_members_that_report_it() {
         });
         let proof = cluster.health.proofs.last().unwrap();
         assert_eq!(proof.claim, Claim::Disks);
-        (proof.verdict, cluster.health.unsound.values().any(|why| why.contains("does not write")))
+        (proof.verdict, cluster.health.unhealthy.values().any(|why| why.contains("does not write")))
     };
     assert_eq!(probed("quorate_disk_probes_total 1", None), (Verdict::Proved, false));
     assert_eq!(probed("", None), (Verdict::Unknown, false));
@@ -472,7 +472,7 @@ fn answers(size: u64, goal: &Goal, change: impl Fn(u64, &mut Cluster)) -> String
 }
 
 #[test]
-fn a_member_is_sound_only_after_a_whole_window() {
+fn a_member_is_healthy_only_after_a_whole_window() {
     let stop_m2 = Goal::QuorumWithout(vec![Id(2)]);
     let once = |size, goal: &Goal, change: fn(&mut Cluster)| {
         answers(size, goal, |second, it| {

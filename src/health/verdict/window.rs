@@ -1,17 +1,17 @@
 //! Decides from a series of surveys whether `ok-to-stop`, `member roll` and `member replace` may
 //! proceed.
 //!
-//! A member is *sound* if, in every survey of the window, it reports the same leader and term, has
-//! applied what was committed at the previous survey, and answers a linearizable call. None of its
-//! answers takes longer than an election timeout. A member that cannot be observed is not sound.
-//! Times are the start times of surveys, on any single clock.
+//! A member is *healthy* if, in every survey of the window, it reports the same leader and term,
+//! has applied what was committed at the previous survey, and answers a linearizable call. None of
+//! its answers takes longer than an election timeout. A member that cannot be observed is not
+//! healthy. Times are the start times of surveys, on any single clock.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::{Cluster, Id};
 
-/// The members that have to be sound.
+/// The members that have to be healthy.
 pub enum Goal {
     /// A quorum of the voters, without these members.
     QuorumWithout(Vec<Id>),
@@ -31,8 +31,8 @@ pub enum Answer {
 
 struct Streak {
     is_voter: bool,
-    /// The time since which the member has been sound, or why it is not.
-    sound: Result<Duration, String>,
+    /// The time since which the member has been healthy, or why it is not.
+    healthy: Result<Duration, String>,
     start_time: Option<f64>,
 }
 
@@ -44,7 +44,7 @@ pub struct Window {
     /// The leader and the term of the last survey.
     leadership: Option<(Id, u64)>,
     committed: u64,
-    /// Why each member was last found not to be sound, and when.
+    /// Why each member was last found not to be healthy, and when.
     lapses: BTreeMap<Id, (Duration, String)>,
 }
 
@@ -82,35 +82,36 @@ impl Window {
                 old.start_time.zip(start_time).is_some_and(|(old, new)| new - old > 1.5)
             };
             let earlier = before.remove(&member.id).filter(|old| !has_restarted(old));
-            let sound = match (cluster.health.unsound.get(&member.id), status) {
+            let healthy = match (cluster.health.unhealthy.get(&member.id), status) {
                 (Some(reason), _) => Err(reason.clone()),
                 (None, None) => Err(format!("{name} is not in this cluster")),
                 (None, Some(status)) if status.applied_index < self.committed => Err(format!(
                     "{name} has not applied the last {} entries of the survey before",
                     self.committed - status.applied_index
                 )),
-                (None, Some(_)) => Ok(earlier.and_then(|old| old.sound.ok()).unwrap_or(now)),
+                (None, Some(_)) => Ok(earlier.and_then(|old| old.healthy.ok()).unwrap_or(now)),
             };
-            if let Err(reason) = &sound {
+            if let Err(reason) = &healthy {
                 self.lapses.insert(member.id, (now, reason.clone()));
             }
-            self.members.insert(member.id, Streak { is_voter: !member.learner, sound, start_time });
+            self.members
+                .insert(member.id, Streak { is_voter: !member.learner, healthy, start_time });
         }
         self.committed = cluster.inside().map(|(_, status)| status.raft_index).max().unwrap_or(0);
         self.objections.clone_from(&cluster.health.objections);
         (self.now, self.leadership) = (now, leadership);
     }
 
-    /// Whether the member has been sound for a whole window, in one process.
-    pub fn is_sound(&self, id: Id) -> bool {
-        let since = self.members.get(&id).and_then(|streak| streak.sound.as_ref().ok());
+    /// Whether the member has been healthy for a whole window, in one process.
+    pub fn is_healthy(&self, id: Id) -> bool {
+        let since = self.members.get(&id).and_then(|streak| streak.healthy.as_ref().ok());
         self.objections.is_empty()
             && since.is_some_and(|since| self.now.saturating_sub(*since) >= self.length)
     }
 
     /// Returns what was found within the window against members that have passed the last survey.
     pub fn lapses(&self) -> Vec<String> {
-        let has_passed = |id| self.members.get(id).is_some_and(|streak| streak.sound.is_ok());
+        let has_passed = |id| self.members.get(id).is_some_and(|streak| streak.healthy.is_ok());
         let is_recent = |at: &Duration| self.now.saturating_sub(*at) <= self.length;
         let recent = self.lapses.iter().filter(|(id, (at, _))| has_passed(*id) && is_recent(at));
         recent.map(|(_, (_, reason))| reason.clone()).collect()
@@ -127,19 +128,19 @@ impl Window {
         let counted =
             Vec::from_iter(counted.map(|(_, it)| it).filter(|it| it.is_voter || needs_all));
         let needed = if needs_all { counted.len() } else { voters / 2 + 1 };
-        let mut starts = Vec::from_iter(counted.iter().filter_map(|it| it.sound.clone().ok()));
+        let mut starts = Vec::from_iter(counted.iter().filter_map(|it| it.healthy.clone().ok()));
         starts.sort();
         match starts.get(needed.saturating_sub(1)) {
             Some(since) if self.now.saturating_sub(*since) >= self.length => Answer::Yes,
             Some(since) => Answer::NotYet { since: *since },
             None => {
-                let sound = starts.len();
+                let healthy = starts.len();
                 let shortfall = (!needs_all || counted.is_empty()).then(|| {
                     format!(
-                        "the quorum is {needed} of {voters} voters, and {sound} sound would be left"
+                        "the quorum is {needed} of {voters} voters, and {healthy} healthy would be left"
                     )
                 });
-                let flaws = counted.iter().filter_map(|it| it.sound.clone().err());
+                let flaws = counted.iter().filter_map(|it| it.healthy.clone().err());
                 Answer::No(shortfall.into_iter().chain(flaws).collect())
             }
         }

@@ -84,7 +84,7 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
     };
 
     let mut member_storage = member_storage(config, disk.clone(), &mut process.lock)?;
-    member_storage.installer = member_storage.installer.with_arrivals(process.arrivals.clone());
+    member_storage.installer = member_storage.installer.with_received(process.received.clone());
     let mut found = assembly::recover_member(config, &member_storage, initial_log.as_ref())?;
     if found.machine.members.removed().any(|id| id == found.member_id) {
         return Err(StartError::Removed);

@@ -127,7 +127,7 @@ impl Daemon {
         if let Some(log) = &self.process.audit {
             log.start(self.member.published().store.revision());
         }
-        self.shared.begin_lifting_alarms();
+        self.shared.begin_disarming_alarms();
         self.member.end_quorum_wait();
         self.accept(|_| true);
         self.log_serving(|port| matches!(port, Port::Client | Port::ClientHttp));

@@ -22,7 +22,7 @@ use quorate_server::{assembly, tls};
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::disk::{OsDisk, PinnedDisk};
 use quorate_storage::forced_file::ForcedFile;
-use quorate_storage::install::Arrivals;
+use quorate_storage::install::ReceivedEngines;
 use quorate_storage::lock::DataDirLock;
 use quorate_storage::repair::Marks;
 use quorate_storage::snap_dir::SnapDir;
@@ -55,7 +55,7 @@ pub(super) struct Process {
     pub(super) audit: Option<Arc<AuditLog>>,
     pub(super) restart: Arc<Restart>,
     /// Carries the key index of a repair's copy to the start that follows.
-    pub(super) arrivals: Arrivals,
+    pub(super) received: ReceivedEngines,
     /// Set from the first repair until the member is ready.
     pub(super) standby: Option<Standby>,
     pub(super) listener_failures: Failures,
@@ -178,7 +178,7 @@ impl Process {
             audit,
             restart,
             standby: None,
-            arrivals: Arrivals::default(),
+            received: ReceivedEngines::default(),
             listener_failures,
             failed_listeners,
         })
@@ -227,7 +227,7 @@ impl Process {
         Ok(repair::Dependencies {
             config: config.clone(),
             disk,
-            installer: installer.with_arrivals(self.arrivals.clone()),
+            installer: installer.with_received(self.received.clone()),
             wal: open::wal_options(config),
             dialer: self.dialer.clone(),
             token: shared::random(),

@@ -35,7 +35,7 @@ use quorate_storage::export::write_snapshot;
 use crate::actors::applier::Applier;
 use crate::actors::applier::snapshot_export::with_flushed;
 use crate::runtime::spawn::hand_over;
-use crate::state::shared::{Shared, SpaceClaim};
+use crate::state::shared::{Shared, SpaceReservation};
 
 /// The size of the shipper's blocking pool: one thread for a snapshot, and one for the requests to
 /// a directory meanwhile. Without a limit, the reads and deletions of merges grow the pool to about
@@ -226,17 +226,18 @@ impl Source for MemberSource {
         let (engine, dir) = (self.engine, self.spool_dir.clone());
         // A small snapshot stays in memory, and needs no disk space.
         let (shared, live) = (&self.deps.shared, self.deps.shared.sizes().live);
-        let claim = if live > MEMORY_BYTES {
-            match shared.claim_space(Writer::Snapshot, copy_bytes(live)).await {
-                Ok(claim) => claim,
+        let reservation = if live > MEMORY_BYTES {
+            match shared.reserve_space(Writer::Snapshot, copy_bytes(live)).await {
+                Ok(reservation) => reservation,
                 Err(0) => return Err(NO_ROOM.into()),
-                // The file is compressed, so it may fit into less. If not, its claim is revoked.
+                // The file is compressed, so it may fit into less. If not, its reservation is
+                // revoked.
                 Err(room) => {
-                    shared.claim_space(Writer::Snapshot, room / 2).await.map_err(|_| NO_ROOM)?
+                    shared.reserve_space(Writer::Snapshot, room / 2).await.map_err(|_| NO_ROOM)?
                 }
             }
         } else {
-            SpaceClaim::default()
+            SpaceReservation::default()
         };
         let taking =
             with_flushed(&self.deps.shared, &self.deps.applier, move |shared, now, is_wanted| {
@@ -245,7 +246,7 @@ impl Source for MemberSource {
                     write_snapshot(&*now.engine, &now.members, &v2_at, |view| {
                         let time = shared.unix_ms();
                         let goes_on =
-                            || is_wanted() && !shared.exit.failed() && !claim.is_revoked();
+                            || is_wanted() && !shared.exit.failed() && !reservation.is_revoked();
                         writer.tables(view, &dir, &goes_on, hand_over)?;
                         let revision = stored_revision(view).map_err(|error| {
                             WriteError::Source { bucket: b"key".to_vec(), source: Box::new(error) }

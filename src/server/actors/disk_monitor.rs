@@ -13,7 +13,7 @@ use actix::prelude::*;
 use engine_api::Engine;
 use quorate_core::command::Command;
 use quorate_core::disk_space::{FreePages, Reserve, Space, Usage, tombstone_bytes};
-use quorate_core::space_account::Drops;
+use quorate_core::space_account::FilesToRemove;
 use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
 use quorate_storage::disk::SharedDisk;
@@ -41,7 +41,7 @@ const NO_OPS_MAX: u8 = 2;
 /// Removes files from a volume. Replies once their space is free.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct DropFiles(pub Volume, pub Drops);
+pub struct DropFiles(pub Volume, pub FilesToRemove);
 
 pub struct Options {
     pub reserve: Reserve,
@@ -270,8 +270,8 @@ impl Actor for DiskMonitor {
 impl Handler<DropFiles> for DiskMonitor {
     type Result = ();
 
-    fn handle(&mut self, DropFiles(volume, drops): DropFiles, _: &mut Self::Context) {
-        if let Some(file) = self.deps.volumes.index_file().filter(|_| drops.index_file) {
+    fn handle(&mut self, DropFiles(volume, to_remove): DropFiles, _: &mut Self::Context) {
+        if let Some(file) = self.deps.volumes.index_file().filter(|_| to_remove.index_file) {
             match file.remove() {
                 Ok(()) => {
                     tracing::info!("removed the saved index, because the disk is low on space")
@@ -280,7 +280,7 @@ impl Handler<DropFiles> for DiskMonitor {
             }
             self.deps.applier.do_send(IndexDropped);
         }
-        if drops.reserve_file {
+        if to_remove.reserve_file {
             let for_wal = self.for_wal.as_mut().filter(|_| volume == Volume::Wal);
             let kept = for_wal.unwrap_or(&mut self.for_data);
             kept.give_way();

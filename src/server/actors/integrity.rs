@@ -257,18 +257,18 @@ impl CorruptionChecker {
             self.alarm(*member, ctx);
         }
         if verdict.is_unanimous {
-            self.lift_alarms_of_removed(ctx);
+            self.disarm_alarms_of_removed(ctx);
         }
     }
 
     /// Clears the CORRUPT alarms of removed members. Call this only when all hashes match. Removing
     /// the member is not enough to clear its alarm: the damage may have spread through a snapshot,
     /// or a leader that does not decide by majority may have blamed a healthy member.
-    fn lift_alarms_of_removed(&self, ctx: &mut Context<Self>) {
+    fn disarm_alarms_of_removed(&self, ctx: &mut Context<Self>) {
         let now = self.deps.shared.published.load_full();
         for member in now.members.removed().filter(|id| now.alarms.has(*id, pb::AlarmType::Corrupt))
         {
-            tracing::info!("member-id" = %member, "all hashes match, lifting CORRUPT alarm of a removed member");
+            tracing::info!("member-id" = %member, "all hashes match, disarming CORRUPT alarm of a removed member");
             self.propose(AlarmAction::Deactivate, member, ctx);
         }
     }
@@ -329,7 +329,7 @@ impl CorruptionChecker {
                 // them, and only a full hash can show that the damage is gone.
                 let newest = self.deps.shared.published.load().store.compact_revision();
                 if self.options.periodic.is_none() && own.revision == newest {
-                    self.lift_alarms_of_removed(ctx);
+                    self.disarm_alarms_of_removed(ctx);
                 }
                 true
             }
@@ -392,7 +392,7 @@ impl CorruptionChecker {
         ctx.spawn(raised.into_actor(self).map(move |raised, _, _| {
             // On failure, the next round reaches the same verdict and retries.
             if !matches!(raised, Ok(Ok(Ok(_)))) {
-                let verb = if action == AlarmAction::Activate { "raise" } else { "lift" };
+                let verb = if action == AlarmAction::Activate { "raise" } else { "disarm" };
                 tracing::warn!("suspected-member-id" = %member, "failed to {verb} corrupt alarm");
             }
         }));

@@ -1,7 +1,7 @@
-//! The space manager: the only actor that raises and lifts NOSPACE, and the one that writers ask
+//! The space manager: the only actor that raises and disarms NOSPACE, and the one that writers ask
 //! for disk space. `core/space_account/` makes its decisions.
 //!
-//! - in: `SpaceEvent`, from the disk monitor and from all writers (`state/shared/claims.rs`)
+//! - in: `SpaceEvent`, from the disk monitor and from all writers (`state/shared/reservations.rs`)
 //! - out: `Requests` to raft; `DropFiles` to the disk monitor
 //!
 //! It calls neither a disk nor the engine, so it works while they hang.
@@ -16,7 +16,7 @@ use quorate_core::command::Command;
 use quorate_core::disk_space::Usage;
 use quorate_core::quota::{Limit, Sizes};
 use quorate_core::space_account::{
-    Drops, Facts, Judgement, Progress, Settings, SpaceAccount, Writer,
+    FilesToRemove, Progress, Settings, SpaceAccount, SpaceDecision, SpaceInputs, Writer,
 };
 use quorate_core::types::{Index, MemberId};
 use quorate_proto::etcdserverpb as pb;
@@ -29,10 +29,10 @@ use tokio::time::Instant;
 use crate::actors::answer;
 use crate::actors::disk_monitor::DropFiles;
 use crate::actors::raft::{RaftActor, Requests};
-use crate::state::shared::{ClaimHandle, Shared, SpaceClaim, SpaceEvent};
+use crate::state::shared::{ReservationHandle, Shared, SpaceEvent, SpaceReservation};
 
-/// How often the manager looks for an alarm to lift.
-const LIFT_INTERVAL: Duration = Duration::from_secs(1);
+/// How often the manager looks for an alarm to disarm.
+const DISARM_INTERVAL: Duration = Duration::from_secs(1);
 
 pub struct Options {
     pub settings: Settings,
@@ -50,11 +50,11 @@ pub struct SpaceManager {
     options: Options,
     metrics: &'static Metrics,
     account: SpaceAccount,
-    claims: BTreeMap<u64, ClaimHandle>,
+    reservations: BTreeMap<u64, ReservationHandle>,
     usage: Option<Usage>,
     /// The callers that wait for the alarm. `None` unless it is being proposed.
     raising: Option<Vec<oneshot::Sender<()>>>,
-    is_lifting: bool,
+    is_disarming: bool,
     is_dropping: bool,
     was_waiting: bool,
 }
@@ -73,27 +73,28 @@ impl SpaceManager {
             disks,
             options,
             metrics: Metrics::global(),
-            claims: BTreeMap::new(),
+            reservations: BTreeMap::new(),
             usage: None,
             raising: None,
-            is_lifting: false,
+            is_disarming: false,
             is_dropping: false,
             was_waiting: false,
         }
     }
 
-    /// Ends the claims that their writers have dropped, and calls `decide` with the current facts.
-    fn decide<T>(&mut self, decide: impl FnOnce(&mut SpaceAccount, Facts<'_>) -> T) -> T {
+    /// Ends the reservations that their writers have dropped, and calls `decide` with the current
+    /// inputs.
+    fn decide<T>(&mut self, decide: impl FnOnce(&mut SpaceAccount, SpaceInputs<'_>) -> T) -> T {
         let (shared, now) = (&self.shared, self.shared.now());
-        for (claim, _) in self.claims.extract_if(.., |_, handle| handle.has_ended()) {
-            self.account.end(claim, now);
+        for (reservation, _) in self.reservations.extract_if(.., |_, handle| handle.has_ended()) {
+            self.account.end(reservation, now);
         }
         // Only these parts are kept, because the last holder of a state closes its engine.
         let (members, alarms) = {
             let state = shared.published.load();
             (state.members.clone(), state.alarms.clone())
         };
-        let facts = Facts {
+        let inputs = SpaceInputs {
             now,
             members: &members,
             alarms: &alarms,
@@ -101,34 +102,36 @@ impl SpaceManager {
             is_waiting: shared.disk.is_waiting(now),
             peer: &|id| shared.disk_of(id),
         };
-        decide(&mut self.account, facts)
+        decide(&mut self.account, inputs)
     }
 
     fn judge(&mut self, ctx: &mut Context<Self>) {
         if self.shared.exit.failed() {
             return;
         }
-        let judgement = self.decide(|account, facts| account.judge(facts));
+        let decision = self.decide(|account, inputs| account.judge(inputs));
         let is_tight = self.usage.is_some_and(|it| it.data.free < self.shared.disk.stream_floor());
-        if !judgement.is_short && !is_tight {
+        if !decision.is_short && !is_tight {
             self.shared.disk.forget_ended_stream();
         }
-        self.set_gauges(&judgement);
-        self.log_changes(judgement.is_short);
-        self.shared.disk.publish(&judgement);
-        for handle in judgement.revoked.iter().filter_map(|claim| self.claims.get(claim)) {
+        self.set_gauges(&decision);
+        self.log_changes(decision.is_short);
+        self.shared.disk.publish(&decision);
+        for handle in
+            decision.revoked.iter().filter_map(|reservation| self.reservations.get(reservation))
+        {
             handle.revoke();
         }
-        if judgement.drops != Drops::default() {
-            self.drop_files(Volume::Data, judgement.drops, ctx);
+        if decision.to_remove != FilesToRemove::default() {
+            self.drop_files(Volume::Data, decision.to_remove, ctx);
         }
-        if judgement.raises {
+        if decision.raises {
             self.raise(Limit::Disk, None, ctx);
         }
     }
 
-    fn set_gauges(&self, judgement: &Judgement) {
-        let Judgement { is_short, room, missing, copy_room, snapshot_room, .. } = *judgement;
+    fn set_gauges(&self, decision: &SpaceDecision) {
+        let SpaceDecision { is_short, room, missing, copy_room, snapshot_room, .. } = *decision;
         let (metrics, known) =
             (self.metrics, |bytes: Option<u64>| bytes.map_or(-1.0, |it| it as f64));
         metrics.disk_short.set(f64::from(u8::from(is_short)));
@@ -176,31 +179,31 @@ impl SpaceManager {
     }
 
     /// Has the disk monitor remove files, unless it is still at that.
-    fn drop_files(&mut self, volume: Volume, drops: Drops, ctx: &mut Context<Self>) {
+    fn drop_files(&mut self, volume: Volume, to_remove: FilesToRemove, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.is_dropping, true) {
-            let dropped = self.disks.send(DropFiles(volume, drops)).into_actor(self);
+            let dropped = self.disks.send(DropFiles(volume, to_remove)).into_actor(self);
             ctx.spawn(dropped.map(|_, this, _| this.is_dropping = false));
         }
     }
 
-    fn claim(
+    fn reserve(
         &mut self,
         writer: Writer,
         bytes: u64,
-        reply: oneshot::Sender<Result<SpaceClaim, u64>>,
+        reply: oneshot::Sender<Result<SpaceReservation, u64>>,
         ctx: &mut Context<Self>,
     ) {
-        let grant = match self.decide(|account, facts| account.claim(writer, bytes, facts)) {
+        let grant = match self.decide(|account, inputs| account.reserve(writer, bytes, inputs)) {
             Ok(grant) => grant,
             Err(room) => return answer(reply, Err(room)),
         };
-        let claim = SpaceClaim::default();
-        self.claims.insert(grant.claim, claim.handle());
-        if grant.drops == Drops::default() {
-            return answer(reply, Ok(claim));
+        let reservation = SpaceReservation::default();
+        self.reservations.insert(grant.reservation, reservation.handle());
+        if grant.to_remove == FilesToRemove::default() {
+            return answer(reply, Ok(reservation));
         }
-        let dropped = self.disks.send(DropFiles(Volume::Data, grant.drops)).into_actor(self);
-        ctx.spawn(dropped.map(move |_, _, _| answer(reply, Ok(claim))));
+        let dropped = self.disks.send(DropFiles(Volume::Data, grant.to_remove)).into_actor(self);
+        ctx.spawn(dropped.map(move |_, _, _| answer(reply, Ok(reservation))));
     }
 
     fn raise(
@@ -226,11 +229,11 @@ impl SpaceManager {
         self.raising.get_or_insert_default().extend(reply);
     }
 
-    fn lift(&mut self, ctx: &mut Context<Self>) {
+    fn disarm(&mut self, ctx: &mut Context<Self>) {
         self.judge(ctx);
         let (shared, sizes) = (self.shared.clone(), self.shared.sizes());
-        if self.options.settings.quota.lifted(sizes.live).is_none() {
-            shared.set_lifted(None);
+        if self.options.settings.quota.disarmed(sizes.live).is_none() {
+            shared.set_disarmed(None);
         }
         let progress = Progress {
             committed: Index(shared.raft.committed.load(Ordering::Acquire)),
@@ -238,20 +241,20 @@ impl SpaceManager {
             is_replaying: shared.published.load().applied <= self.options.log_end,
             is_leading: shared.is_leading(),
         };
-        let due = self.decide(|account, facts| account.alarm_to_lift(facts, progress));
-        let Some(member) = due.filter(|_| !self.is_lifting) else { return };
+        let due = self.decide(|account, inputs| account.alarm_to_disarm(inputs, progress));
+        let Some(member) = due.filter(|_| !self.is_disarming) else { return };
         if member == shared.member_id {
             tracing::info!(
                 "live-bytes" = sizes.live,
                 "physical-bytes" = sizes.physical,
-                "space is back, lifting alarm"
+                "space is back, disarming alarm"
             );
         } else if shared.published.load().members.get(member).is_some() {
-            tracing::info!("member-id" = %member, "lifting NOSPACE alarm of an absent member");
+            tracing::info!("member-id" = %member, "disarming NOSPACE alarm of an absent member");
         } else {
-            tracing::info!("member-id" = %member, "lifting NOSPACE alarm of a former member");
+            tracing::info!("member-id" = %member, "disarming NOSPACE alarm of a former member");
         }
-        self.is_lifting = true;
+        self.is_disarming = true;
         self.propose(AlarmAction::Deactivate, member, ctx);
     }
 
@@ -271,8 +274,8 @@ impl SpaceManager {
                 this.raising.take().into_iter().flatten().for_each(|reply| answer(reply, ()));
                 "failed to raise alarm"
             } else {
-                this.is_lifting = false;
-                "failed to lift alarm"
+                this.is_disarming = false;
+                "failed to disarm alarm"
             };
             if !is_applied {
                 tracing::warn!("{failure}");
@@ -285,7 +288,7 @@ impl Actor for SpaceManager {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        ctx.run_interval(LIFT_INTERVAL, Self::lift);
+        ctx.run_interval(DISARM_INTERVAL, Self::disarm);
     }
 }
 
@@ -300,13 +303,17 @@ impl Handler<SpaceEvent> for SpaceManager {
                 self.judge(ctx);
             }
             SpaceEvent::QuotaExceeded(limit, reply) => self.raise(limit, Some(reply), ctx),
-            SpaceEvent::Claim { writer, bytes, reply } => self.claim(writer, bytes, reply, ctx),
+            SpaceEvent::Reserve { writer, bytes, reply } => self.reserve(writer, bytes, reply, ctx),
             SpaceEvent::Spent(index, bytes) => self.account.spent(index, bytes),
             SpaceEvent::NeedsRoom(volume) => {
                 // The reserve file goes last: the writer asks again if it still lacks room.
                 let has_index = self.usage.is_some_and(|usage| usage.index_file > 0);
                 let index_file = has_index && volume == Volume::Data;
-                self.drop_files(volume, Drops { index_file, reserve_file: !index_file }, ctx);
+                self.drop_files(
+                    volume,
+                    FilesToRemove { index_file, reserve_file: !index_file },
+                    ctx,
+                );
                 self.judge(ctx);
             }
             SpaceEvent::Serving(alarms) => self.account.serving(self.shared.member_id, &alarms),

@@ -24,13 +24,13 @@ use tonic::{Code, Status};
 
 use super::Member;
 use crate::runtime::spawn::{blocking, task};
-use crate::state::shared::SpaceClaim;
+use crate::state::shared::SpaceReservation;
 use crate::status;
 
 /// How often a running defragmentation checks that its disk space is still its own.
 const REVOCATION_POLL: Duration = Duration::from_millis(25);
 
-/// The disk space that is claimed for the steps of a shrink.
+/// The disk space that is reserved for the steps of a shrink.
 const STEPS_BYTES: u64 = 8 << 20;
 const REVOKED: &str = "defragmentation was cancelled: writes need the disk space";
 
@@ -154,11 +154,11 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     end.send_replace(Some(ended));
 }
 
-/// Claims the disk space for `method`, and runs it on a thread of its own.
+/// Reserves the disk space for `method`, and runs it on a thread of its own.
 async fn attempt(member: &Arc<Member>, method: Method) -> Result<(), Status> {
-    let claim = match method {
-        Method::Copy => claim_copy(member).await?,
-        Method::InPlace => claim_steps(member, STEPS_BYTES).await?,
+    let reservation = match method {
+        Method::Copy => reserve_for_copy(member).await?,
+        Method::InPlace => reserve_for_steps(member, STEPS_BYTES).await?,
     };
     let ((end, mut ended), runner) = (oneshot::channel(), member.clone());
     let spawned = std::thread::Builder::new().name("defragment".into()).spawn(move || {
@@ -170,36 +170,37 @@ async fn attempt(member: &Arc<Member>, method: Method) -> Result<(), Status> {
     spawned.map_err(|error| Status::unknown(format!("cannot start a thread: {error}")))?;
     loop {
         // Cancel on every turn, because the engine may not have begun at the last one.
-        if claim.is_revoked() {
+        if reservation.is_revoked() {
             member.cancel_defragmentation();
         }
         if let Ok(ended) = tokio::time::timeout(REVOCATION_POLL, &mut ended).await {
             let ended = ended.map_err(|_| status::stopped())?;
-            return ended
-                .map_err(|it| if claim.is_revoked() { Status::unknown(REVOKED) } else { it });
+            return ended.map_err(|it| {
+                if reservation.is_revoked() { Status::unknown(REVOKED) } else { it }
+            });
         }
     }
 }
 
-/// Claims up to `bytes_max` for an engine that takes steps that fit, and refuses by itself if none
-/// does.
-async fn claim_steps(member: &Member, bytes_max: u64) -> Result<SpaceClaim, Status> {
+/// Reserves up to `bytes_max` for an engine that takes steps that fit, and refuses by itself if
+/// none does.
+async fn reserve_for_steps(member: &Member, bytes_max: u64) -> Result<SpaceReservation, Status> {
     let bytes = bytes_max.min(member.shared.disk.copy_room().unwrap_or(0) / 2);
-    let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
-    claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
+    let reserved = member.shared.reserve_space(Writer::Defragmentation, bytes).await;
+    reserved.map_err(|room| status::no_room_to_defragment(bytes, room))
 }
 
-/// Claims the disk space for the copy, or refuses the defragmentation before it has written any.
-async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
+/// Reserves the disk space for the copy, or refuses the defragmentation before it has written any.
+async fn reserve_for_copy(member: &Member) -> Result<SpaceReservation, Status> {
     let engine = member.published().engine.clone();
     let estimate = defrag::estimate(&*engine, member.shared.sizes().physical);
     let bytes = estimate.map_err(|error| member.engine_error(&error))?.copy_bytes;
-    let room = match member.shared.claim_space(Writer::Defragmentation, bytes).await {
-        Ok(claim) => return Ok(claim),
+    let room = match member.shared.reserve_space(Writer::Defragmentation, bytes).await {
+        Ok(reservation) => return Ok(reservation),
         Err(room) => room,
     };
     if engine.reclaim_room().is_some() {
-        return claim_steps(member, u64::MAX).await;
+        return reserve_for_steps(member, u64::MAX).await;
     }
     let rewrite = member.shared.rewrite_bytes();
     if engine.in_place().is_some() && rewrite == 0 {
@@ -215,8 +216,8 @@ async fn claim_copy(member: &Member) -> Result<SpaceClaim, Status> {
         }
     };
     let bytes = bytes.min(packed + rewrite);
-    let claimed = member.shared.claim_space(Writer::Defragmentation, bytes).await;
-    claimed.map_err(|room| status::no_room_to_defragment(bytes, room))
+    let reserved = member.shared.reserve_space(Writer::Defragmentation, bytes).await;
+    reserved.map_err(|room| status::no_room_to_defragment(bytes, room))
 }
 
 /// Estimates the size of a new file with the rows of `engine`. This reads all of them.

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::Member;
 use crate::actors::request::RequestError;
 use crate::runtime::spawn::blocking;
-use crate::state::shared::SpaceClaim;
+use crate::state::shared::SpaceReservation;
 use crate::status;
 
 /// The estimated size of a v2 node without its path and value.
@@ -94,24 +94,24 @@ impl Member {
     }
 
     /// Asks for the disk space of a temporary copy of the engine's rows.
-    pub async fn claim_snapshot(&self) -> Option<SpaceClaim> {
-        self.shared.claim_snapshot().await
+    pub async fn reserve_for_snapshot(&self) -> Option<SpaceReservation> {
+        self.shared.reserve_for_snapshot().await
     }
 
-    /// Whether [`Member::claim_tombstones`] could refuse a delete.
+    /// Whether [`Member::reserve_for_tombstones`] could refuse a delete.
     pub fn limits_deletes(&self) -> bool {
         self.shared.disk.limits_deletes()
     }
 
-    /// Claims disk space for the tombstones of a delete or a transaction. Keep the claim until the
-    /// write has its result.
+    /// Reserves disk space for the tombstones of a delete or a transaction. Keep the reservation
+    /// until the write has its result.
     ///
     /// # Errors
     /// If no quorum has room for them.
-    pub async fn claim_tombstones(
+    pub async fn reserve_for_tombstones(
         self: &Arc<Self>,
         command: &Command,
-    ) -> Result<Option<SpaceClaim>, Status> {
+    ) -> Result<Option<SpaceReservation>, Status> {
         // Writes through other members count only once this member has applied them.
         if deletes_range(command) {
             self.read_index().await?;
@@ -131,8 +131,8 @@ impl Member {
         if keys <= 1 || bytes <= SMALL_DELETE_BYTES {
             return Ok(None);
         }
-        let claimed = self.shared.claim_space(Writer::Tombstones, bytes).await;
-        claimed.map(Some).map_err(|room| {
+        let reserved = self.shared.reserve_space(Writer::Tombstones, bytes).await;
+        reserved.map(Some).map_err(|room| {
             let fit = room.max(SMALL_DELETE_BYTES) / bytes.div_ceil(keys);
             status::no_room_to_delete(keys, fit.max(1))
         })

@@ -124,17 +124,17 @@ impl Repair {
         };
         let snapshot = message.snapshot.clone().expect("it was checked");
         let (installer, expected) = (self.deps.installer.clone(), snapshot.clone());
-        let receipt = on_disk(move || installer.receive(&expected, form)).await?;
+        let transfer = on_disk(move || installer.receive(&expected, form)).await?;
         let from = MemberId(message.from);
         let mut progress = Progress::new(Metrics::global(), Direction::Receive, from, size);
-        let receipt = incoming.store(receipt, &mut progress, std::future::pending()).await?;
-        let crc = receipt.check_end()?;
+        let transfer = incoming.store(transfer, &mut progress, std::future::pending()).await?;
+        let crc = transfer.check_end()?;
         if checksum != Some(crc32c::crc32c_append(crc, &message.encode_to_vec()).into()) {
             return Err(FetchError::Invalid("does not match its checksum"));
         }
         delivery.arrived.send(()).ok();
         let installer = self.deps.installer.clone();
-        on_disk(move || installer.forget_arrivals().and_then(|()| receipt.finish())).await?;
+        on_disk(move || installer.forget_received().and_then(|()| transfer.finish())).await?;
         Ok(ReceivedCopy {
             lineage,
             cluster_id: ClusterId(request.cluster_id),

@@ -19,7 +19,7 @@ use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;
 use quorate_telemetry::logging::list;
 
-use super::arrivals::Prepared;
+use super::received_engines::Prepared;
 use super::{InstallError, Installed, Installer, index_of};
 use crate::bulk_load::{fill, foreign_buckets};
 use crate::disk::{DiskFile, OpenMode};
@@ -44,13 +44,13 @@ impl Installer {
         snapshot: &raftpb::Snapshot,
     ) -> Result<Option<Installed>, InstallError> {
         let index = index_of(snapshot);
-        let mut arrivals = self.arrivals.lock();
+        let mut state = self.received.lock();
         let path = self.received(index)?;
         let checked = self.read(&path, index).and_then(|reader| {
             Ok((reader.meta(), Installer::membership_repair(&reader, &path, snapshot)?))
         });
         let (meta, repair) = checked.or_else(|error| self.verify(&path, index).and(Err(error)))?;
-        let (store, sums) = match arrivals.prepared.remove(&index) {
+        let (store, sums) = match state.prepared.remove(&index) {
             Some(Prepared { store, sums: Some(sums) }) => (Some(store), sums),
             _ => (None, self.page_sums(&path, index, meta.page_bytes as usize)?),
         };

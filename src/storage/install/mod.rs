@@ -20,9 +20,9 @@
 //!   renamed as above. If the disk cannot hold it too, the member restarts, and the start first
 //!   replaces the old engine with an empty one.
 
-mod arrivals;
 mod database;
-mod receipt;
+mod incoming_snapshot;
+mod received_engines;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -41,8 +41,8 @@ use quorate_core::v2::ReplayError;
 use quorate_proto::raftpb;
 use quorate_telemetry::logging::with_causes;
 
-pub use self::arrivals::{Arrivals, received as received_engine};
-pub use self::receipt::Receipt;
+pub use self::incoming_snapshot::IncomingSnapshot;
+pub use self::received_engines::{ReceivedEngines, received as received_engine};
 use super::index_file::IndexFile;
 use super::snap_dir::{SnapDir, SnapError};
 use super::{FileError, is_no_space};
@@ -123,7 +123,7 @@ pub struct Installer {
     /// Opens an engine for a bulk load during which no WAL is written.
     open_alone: OpenEngine,
     server: Version,
-    arrivals: Arrivals,
+    received: ReceivedEngines,
     overhead: Overhead,
     /// Tells whether the engine for a snapshot will compress its values.
     compresses: Arc<dyn Fn() -> bool + Send + Sync>,
@@ -138,7 +138,7 @@ impl Installer {
         open: OpenEngine,
         server: Version,
     ) -> Self {
-        let (open_alone, arrivals) = (open.clone(), Arrivals::default());
+        let (open_alone, received) = (open.clone(), ReceivedEngines::default());
         Installer {
             disk,
             snaps,
@@ -146,7 +146,7 @@ impl Installer {
             open_alone,
             open,
             server,
-            arrivals,
+            received,
             overhead: Overhead::DEFAULT,
             compresses: Arc::new(|| false),
         }
@@ -154,8 +154,8 @@ impl Installer {
 
     /// Shares what is known about received snapshots with another installer.
     #[must_use]
-    pub fn with_arrivals(self, arrivals: Arrivals) -> Self {
-        Installer { arrivals, ..self }
+    pub fn with_received(self, received: ReceivedEngines) -> Self {
+        Installer { received, ..self }
     }
 
     /// Sets the engine's overhead, for estimates of its size.
@@ -191,7 +191,7 @@ impl Installer {
         self.home.as_ref().filter(|home| home.file.is_none())
     }
 
-    /// Sets how a receipt and [`Installer::install_alone`] open the engine that they fill.
+    /// Sets how a transfer and [`Installer::install_alone`] open the engine that they fill.
     #[must_use]
     pub fn with_open_alone(self, open_alone: OpenEngine) -> Self {
         Installer { open_alone, ..self }
@@ -292,12 +292,12 @@ impl Installer {
         if home.file.is_some() {
             return self.adopt(home, snapshot);
         }
-        let (index, mut arrivals) = (index_of(snapshot), self.arrivals.lock());
+        let (index, mut state) = (index_of(snapshot), self.received.lock());
         let received = received_engine(home, index);
         if !self.exists(&received)? {
             return Ok(None);
         }
-        let store = arrivals.prepared.remove(&index).map(|prepared| prepared.store);
+        let store = state.prepared.remove(&index).map(|prepared| prepared.store);
         self.clear(home)?;
         let engine = self.swap(home, &received)?;
         // A directory that has lost its files would open as an empty engine.
@@ -413,6 +413,6 @@ fn index_of(snapshot: &raftpb::Snapshot) -> u64 {
 }
 
 #[cfg(test)]
-mod receipt_tests;
+mod incoming_snapshot_tests;
 #[cfg(test)]
 mod tests;

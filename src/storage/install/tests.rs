@@ -398,7 +398,7 @@ fn a_database_that_cannot_stand_for_the_snapshot_is_refused() {
 }
 
 #[test]
-fn a_database_that_has_changed_since_its_receipt_is_refused() {
+fn a_database_that_has_changed_since_its_transfer_is_refused() {
     for (persistent, is_bbolt) in [(true, false), (true, true), (false, false)] {
         let dir = tempfile::tempdir().unwrap();
         let mut installer = installer(Arc::new(OsDisk), dir.path(), persistent);

@@ -209,7 +209,7 @@ async fn alarms() {
     needs::require!(Slow);
     let sides = sides().await;
     for side in &sides {
-        // Of another member, since a member lifts its own alarm.
+        // Of another member, since a member disarms its own alarm.
         let request = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Activate.into(),
             member_id: 1,

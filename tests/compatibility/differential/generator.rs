@@ -74,7 +74,7 @@ impl Generator {
         }
         // Little can be done while there is one.
         if let Some(alarm) = world.alarms.first().filter(|_| self.rng.one_in(8)) {
-            return vec![lift(*alarm)];
+            return vec![disarm(*alarm)];
         }
         if self.one_in(2) {
             let count = 1 + self.below(10);
@@ -89,7 +89,7 @@ impl Generator {
     pub fn finale(&mut self, world: &World) -> Vec<Vec<Step>> {
         let by_root = |act| Step { who: ROOT, act };
         let mut steps: Vec<Vec<Step>> =
-            world.alarms.iter().map(|alarm| vec![lift(*alarm)]).collect();
+            world.alarms.iter().map(|alarm| vec![disarm(*alarm)]).collect();
         if world.secured {
             steps.push(vec![by_root(Act::Call(Call::AuthDisable(pb::AuthDisableRequest {})))]);
         }
@@ -657,7 +657,7 @@ impl Generator {
     }
 }
 
-fn lift((member_id, alarm): (u64, i32)) -> Step {
+fn disarm((member_id, alarm): (u64, i32)) -> Step {
     let request = pb::AlarmRequest { action: AlarmAction::Deactivate as i32, member_id, alarm };
     Step { who: ROOT, act: Act::Call(Call::Alarm(request)) }
 }

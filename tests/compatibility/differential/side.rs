@@ -52,7 +52,7 @@ impl Side {
         // No token is to expire.
         let mut flags = vec!["--auth-token-ttl", "1000000"];
         if matches!(kind, Kind::Redb | Kind::Memory) {
-            // After a crash, the member would lift alarms that etcd keeps.
+            // After a crash, the member would disarm alarms that etcd keeps.
             flags.push("--auto-disarm-nospace=false");
             // etcd's watches go on when their user loses the right to read.
             flags.push("--recheck-watches=false");

@@ -10,7 +10,7 @@ use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
 
-const LIFTED: &str = "space is back, lifting alarm";
+const DISARMED: &str = "space is back, disarming alarm";
 
 /// Puts through every member in turn until each has been refused.
 async fn fill(cluster: &Cluster, prefix: &str) {
@@ -49,10 +49,10 @@ async fn no_alarms_at(cluster: &Cluster, nodes: &[usize]) {
 }
 
 #[test]
-fn each_member_lifts_its_own_alarm() {
+fn each_member_disarms_its_own_alarm() {
     needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
-        needs::missing("etcd lifts no alarm");
+        needs::missing("etcd disarms no alarm");
         return;
     }
     run(async {
@@ -65,14 +65,14 @@ fn each_member_lifts_its_own_alarm() {
                 alarms.iter().map(|alarm| alarm.member_id).collect()
             };
             assert!(!raised.is_empty());
-            let before: Vec<usize> = (0..3).map(|node| lifted(&cluster, node)).collect();
+            let before: Vec<usize> = (0..3).map(|node| disarmed(&cluster, node)).collect();
             empty(&cluster).await;
             no_alarms_at(&cluster, &[0, 1, 2]).await;
             for (node, before) in before.into_iter().enumerate() {
                 let own = raised.contains(&cluster.id(node).await);
                 // Another thread writes the line, perhaps after the alarm is gone.
                 wait_for("a line exactly where an alarm was raised", async || {
-                    let has_logged = lifted(&cluster, node) > before;
+                    let has_logged = disarmed(&cluster, node) > before;
                     (has_logged == own).then_some(()).ok_or(format!("member {node} of {raised:?}"))
                 })
                 .await;
@@ -84,15 +84,15 @@ fn each_member_lifts_its_own_alarm() {
     });
 }
 
-fn lifted(cluster: &Cluster, node: usize) -> usize {
-    cluster.members[node].log_text().matches(LIFTED).count()
+fn disarmed(cluster: &Cluster, node: usize) -> usize {
+    cluster.members[node].log_text().matches(DISARMED).count()
 }
 
 #[test]
-fn the_leader_lifts_the_alarm_of_a_removed_member() {
+fn the_leader_disarms_the_alarm_of_a_removed_member() {
     needs::require!(Slow);
     if Program::from_env() == Program::Etcd {
-        needs::missing("etcd lifts no alarm");
+        needs::missing("etcd disarms no alarm");
         return;
     }
     run(async {

@@ -79,7 +79,7 @@ fn memory_is_locked_if_that_is_asked_for_and_permitted() {
 }
 
 #[test]
-fn at_the_quota_writes_stop_until_space_is_made_and_the_alarm_lifted() {
+fn at_the_quota_writes_stop_until_space_is_made_and_the_alarm_disarmed() {
     let flags = ["--quota-backend-bytes=16777216", "--auto-disarm-nospace=false"];
     let setup = Setup::new(&flags);
     let daemon = setup.start();
@@ -134,7 +134,7 @@ fn at_the_quota_writes_stop_until_space_is_made_and_the_alarm_lifted() {
         client.maintenance.clone().defragment(pb::DefragmentRequest {}).await.unwrap();
         let after = client.status().await.unwrap();
         assert!(after.db_size < 4 << 20, "{} of {}", after.db_size, before.db_size);
-        // Free space is not enough: an operator has to lift the alarm.
+        // Free space is not enough: an operator has to disarm the alarm.
         refuses_what_grows(&client).await;
         let request = pb::AlarmRequest {
             action: pb::alarm_request::AlarmAction::Deactivate as i32,

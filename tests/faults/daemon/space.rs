@@ -126,10 +126,10 @@ fn deleting_and_compacting_is_enough_to_write_again() {
         assert!((twice.db_size as u64) < 3 * QUOTA, "{twice:?}");
     });
     daemon.wait_logged("space quota is exceeded, raising alarm");
-    daemon.wait_logged("space is back, lifting alarm");
+    daemon.wait_logged("space is back, disarming alarm");
     daemon.kill();
 
-    // An alarm from before a crash is lifted as well, once there is a reason.
+    // An alarm from before a crash is disarmed as well, once there is a reason.
     let daemon = setup.start();
     assert_eq!(daemon.http("/health").status, 503);
     runtime().block_on(async {
@@ -146,7 +146,7 @@ fn deleting_and_compacting_is_enough_to_write_again() {
 /// Kubernetes' API server puts a key before each of its compactions, and all of its clients go on
 /// meanwhile.
 #[test]
-fn who_lifts_the_alarm_can_write_before_anything_is_compacted() {
+fn who_disarms_the_alarm_can_write_before_anything_is_compacted() {
     needs::require!(Slow);
     let quota = format!("--quota-backend-bytes={QUOTA}");
     let setup = Setup::new(&[&quota]);

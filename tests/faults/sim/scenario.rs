@@ -33,7 +33,7 @@ const DURABLE_WITHIN: Duration = Duration::from_secs(11);
 /// The steps at which the power fails, one of them in a life. Each has the name that it is counted
 /// by.
 const STEPS: &[&str] = &[
-    "alarm lifted by hand",
+    "alarm disarmed by hand",
     "compaction",
     "crowd served",
     "damage found",
@@ -563,7 +563,7 @@ fn exceed_quota(world: &Rc<World>, random: &mut fastrand::Rng, at: usize) {
     });
 }
 
-/// Somebody lifts the member's alarm by hand, whether it has space or not. `of` names another
+/// Somebody disarms the member's alarm by hand, whether it has space or not. `of` names another
 /// member's alarm instead.
 async fn disarm(world: &World, at: usize, of: Option<u64>) {
     let user = if world.users.get() { User::Root } else { User::Anyone };
@@ -577,7 +577,7 @@ async fn disarm(world: &World, at: usize, of: Option<u64>) {
         maintenance.alarm(user.asks(request)).await.map(tonic::Response::into_inner)
     });
     if disarmed.await.is_ok_and(|response| !response.alarms.is_empty()) {
-        world.count("alarm lifted by hand");
+        world.count("alarm disarmed by hand");
     }
 }
 

@@ -64,7 +64,7 @@ async fn lasts_until_the_member_is_back(program: Option<&Path>) {
 
     only_root_ends_it(&cluster).await;
 
-    // The command has ended, and m0 is still sound.
+    // The command has ended, and m0 is still healthy.
     let held = "holds the lock until m0 has restarted";
     for (member, flags) in [("m1", &[ROOT][..]), ("m1", &patient[..2]), ("m0", &patient[..2])] {
         ask(&cluster, member, flags).fails(held).await;

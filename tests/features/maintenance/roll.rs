@@ -139,7 +139,7 @@ fn it_stops_at_the_first_failure_and_goes_on_from_there() {
         Ctl::start(&cluster, &["ok-to-stop", &other]).fails("No, do not stop").await;
         Ctl::start(&cluster, &["ok-to-stop", "m9"]).fails("has no member").await;
         let (refused, turns) = roll(&mut cluster, &impatient, async |_, _| {}).await;
-        refused.fails("not all members are sound").await;
+        refused.fails("not all members are healthy").await;
         assert!(turns.is_empty());
 
         cluster.heal();

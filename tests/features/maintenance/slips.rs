@@ -332,7 +332,7 @@ async fn try_state(seed: u64) -> String {
     let binary = (seed % 2 == 1).then(|| etcd(release)).flatten();
     let needs_peers = matches!(slip, Slip::Renamed | Slip::CutOneWay);
     let size = if needs_peers || random.percent(70) { 3 } else { 1 };
-    let is_sound = matches!(slip, Slip::None | Slip::TwoAddresses);
+    let is_healthy = matches!(slip, Slip::None | Slip::TwoAddresses);
     let program = if binary.is_some() { release } else { "Quorate" };
     let state = format!("SLIP_SEED={seed}: {size} of {program}, {slip:?}");
     println!("{state}");
@@ -347,16 +347,16 @@ async fn try_state(seed: u64) -> String {
 
     let (node, id) = random.pick(&site.answering().await);
     let (id, window) = (format!("{id:x}"), WINDOW.as_secs());
-    let wait = if is_sound { super::long_wait() } else { "--wait=4s".to_owned() };
+    let wait = if is_healthy { super::long_wait() } else { "--wait=4s".to_owned() };
     let (code, said) =
         site.ctl(&["ok-to-stop", &id, &format!("--stable-for={window}s"), &wait]).await;
-    assert!(code == 0 || !is_sound || size == 1, "{state}: {said}");
+    assert!(code == 0 || !is_healthy || size == 1, "{state}: {said}");
     let diagnose = async || {
         let (code, report) = site.ctl(&["doctor", "--strict"]).await;
         let is_healthy = report.lines().any(|line| line.starts_with("Healthy"));
         assert_eq!(is_healthy, code == 0, "{state}: {report}");
         // etcd cannot show whom its peers talk to.
-        let is_owed = is_sound && (program == "Quorate" || size == 1);
+        let is_owed = is_healthy && (program == "Quorate" || size == 1);
         if is_owed && !is_healthy { Err(report) } else { Ok((is_healthy, report)) }
     };
     let (is_healthy, report) = wait_for("a healthy cluster", diagnose).await;

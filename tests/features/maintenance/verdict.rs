@@ -53,10 +53,10 @@ const FAULTS: [Fault; 10] = [
     Fault::StalledDisk,
 ];
 
-/// `sound` is a member without any fault.
+/// `healthy` is a member without any fault.
 async fn make(
     fault: Fault,
-    (node, sound): (Node, Node),
+    (node, healthy): (Node, Node),
     cluster: &mut Cluster,
     (deck, rules): (&Deck, &[Rules]),
     random: &mut Random,
@@ -79,8 +79,8 @@ async fn make(
             restore(cluster, node, &cluster.path().join("snapshot"));
             cluster.run_until(node, "serving peer traffic").await;
         }
-        Fault::CutOneWay if random.percent(50) => cluster.net.cut(&[node], &[sound]),
-        Fault::CutOneWay => cluster.net.cut(&[sound], &[node]),
+        Fault::CutOneWay if random.percent(50) => cluster.net.cut(&[node], &[healthy]),
+        Fault::CutOneWay => cluster.net.cut(&[healthy], &[node]),
         Fault::WrongCertificate => {
             let name = &cluster.members[node].name;
             let issued = match random.below(4) {
@@ -183,7 +183,7 @@ async fn act(
             continue;
         };
         operators[at].acted += 1;
-        // A stop takes a while to begin, and the member is as sound as before until then.
+        // A stop takes a while to begin, and the member is as healthy as before until then.
         tokio::time::sleep(Duration::from_millis(random.below(2500))).await;
         stop(cluster, node, restored).await;
         let is_only = operators.iter_mut().all(|operator| operator.yes().is_none());
@@ -204,14 +204,14 @@ async fn act(
 async fn try_state(seed: u64) -> String {
     let (mut random, deck) = (Random::new(seed), Deck::new());
     let size = random.pick(&[3, 3, 5]);
-    // Any eleven seeds in a row have each fault, and a sound cluster.
+    // Any eleven seeds in a row have each fault, and a healthy cluster.
     let mut faults = Vec::from_iter(FAULTS.get((seed % 11) as usize).copied());
     if !faults.is_empty() && random.percent(30) {
         faults.push(random.pick(&FAULTS));
     }
     let (all, first) = (Vec::from_iter(0..size), random.index(size));
     let faults = Vec::from_iter(faults.into_iter().zip((first..).map(|node| node % size)));
-    let sound = Vec::from_iter((first + faults.len()..first + size).map(|node| node % size));
+    let healthy = Vec::from_iter((first + faults.len()..first + size).map(|node| node % size));
     let state = format!("VERDICT_SEED={seed}: {size} members, {faults:?}");
     let with = |wanted| {
         Vec::from_iter(faults.iter().filter(|(fault, _)| *fault == wanted).map(|(_, node)| *node))
@@ -237,7 +237,7 @@ async fn try_state(seed: u64) -> String {
     cluster.heal();
     cluster.wait_ready().await;
     let load = Load { pause_max: Duration::from_millis(300), ..light_load() };
-    let recorder = Recorder::start(&cluster, &sound, load);
+    let recorder = Recorder::start(&cluster, &healthy, load);
     recorder.progress(10).await;
     if with(Fault::LeftoverForce).is_empty() {
         wait_proved(&cluster).await;
@@ -251,13 +251,13 @@ async fn try_state(seed: u64) -> String {
     assert!(launcher::run(save, "").status.success());
     recorder.progress(10).await;
     for &(fault, node) in &faults {
-        make(fault, (node, sound[0]), &mut cluster, (&deck, &rules), &mut random).await;
+        make(fault, (node, healthy[0]), &mut cluster, (&deck, &rules), &mut random).await;
     }
 
     // With some patience, the answer outlasts an election, a repair or another operator's turn.
-    let is_sound = faults.len() == with(Fault::LeftoverForce).len();
+    let is_healthy = faults.len() == with(Fault::LeftoverForce).len();
     let wait =
-        if is_sound { long_wait() } else { random.pick(&["--wait=8s", "--wait=25s"]).into() };
+        if is_healthy { long_wait() } else { random.pick(&["--wait=8s", "--wait=25s"]).into() };
     let asked = Vec::from_iter((0..random.pick(&[2, 3])).map(|nth| match nth {
         _ if random.percent(25) => None,
         0 if random.percent(60) => Some(first),
@@ -269,7 +269,7 @@ async fn try_state(seed: u64) -> String {
     let stopped = act(&mut cluster, &mut operators, &mut restored, &mut random).await;
     for operator in &mut operators {
         let (code, log) = (operator.code(), operator.ctl.0.log());
-        let may_refuse = !is_sound || !stopped.is_empty();
+        let may_refuse = !is_healthy || !stopped.is_empty();
         assert!(code == Some(0) || code == Some(1) && may_refuse, "{state}: {log}");
     }
     if let Some(last) = stopped.last() {
@@ -291,7 +291,7 @@ async fn try_state(seed: u64) -> String {
 }
 
 #[test]
-fn a_yes_never_costs_the_quorum_a_member_or_data_and_a_sound_cluster_gets_one() {
+fn a_yes_never_costs_the_quorum_a_member_or_data_and_a_healthy_cluster_gets_one() {
     needs::require!(Slow);
     super::try_seeds("VERDICT", 11, |seed| rig::run(try_state(seed)));
 }

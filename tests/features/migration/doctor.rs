@@ -28,7 +28,7 @@ pub fn wait_for_problem(ports: &[u16], flags: &str, text: &str) -> Value {
 }
 
 #[test]
-fn a_sound_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
+fn a_healthy_cluster_has_no_problem_and_one_without_a_quorum_has_a_survivor() {
     needs::require!(Slow);
     let etcds = ["3.4", "3.5.18", "3.6.14", "3.7.5"].into_iter().filter_map(etcd).map(Some);
     for program in etcds.chain([None]) {

@@ -66,7 +66,7 @@ fn one_that_sticks_neither_forbids_a_stop_nor_keeps_a_dead_member_alive() {
             cluster.let_lead(0).await;
             let urls = pages.map(|page| relay(page, gauge.clone())).join(",");
             let (ports, flags) = (cluster.client_ports(), format!("--metrics-urls={urls}"));
-            launcher::wait_for("a sound cluster", || {
+            launcher::wait_for("a healthy cluster", || {
                 let report = doctor(&ports, &flags);
                 if report["health"]["mayStop"] == 1 { Ok(()) } else { Err(report.to_string()) }
             });

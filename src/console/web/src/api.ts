@@ -128,7 +128,7 @@ export type Verdict = "proved" | "unknown" | "refuted";
 export interface Health {
   /** The worst of `proofs`. */
   verdict: Verdict;
-  /** How many sound voters may stop at once. */
+  /** How many healthy voters may stop at once. */
   mayStop: number;
   /** `reasons` has what refutes the statement, or else what is unknown. */
   proofs: { claim: string; statement: string; verdict: Verdict; reasons: string[] }[];

@@ -1,5 +1,5 @@
 //! Tells the space manager of exceeded quotas and large writes, and grants extra quota after a
-//! NOSPACE alarm is lifted.
+//! NOSPACE alarm is disarmed.
 
 use quorate_core::disk_space::engine_bytes;
 use quorate_core::quota::Limit;
@@ -29,7 +29,7 @@ impl Applier {
     }
 
     /// Reports what the overlay has gained since `before`, if that is much. This has to precede the
-    /// replies, with which the claims of deletes end.
+    /// replies, with which the reservations of deletes end.
     pub(super) fn report_spent(&self, before: Overlay) {
         let Overlay { index, rows, bytes } = self.overlay();
         let bytes =
@@ -39,19 +39,20 @@ impl Applier {
         }
     }
 
-    /// Call this when alarms were raised or lifted. After a NOSPACE alarm, clients need extra quota
-    /// for the requests that free space: see [`Quota::lifted`](quorate_core::quota::Quota::lifted).
+    /// Call this when alarms were raised or disarmed. After a NOSPACE alarm, clients need extra
+    /// quota for the requests that free space: see
+    /// [`Quota::disarmed`](quorate_core::quota::Quota::disarmed).
     pub(super) fn alarms_changed(&mut self) {
         let (kind, local) = (pb::AlarmType::Nospace, self.machine.members.local);
         let nospace = self.machine.alarms.any(kind);
-        // Alarms are lifted one member at a time. This member needs the extra quota as soon as its
-        // own alarm is lifted, or it would raise that alarm again.
+        // Alarms are disarmed one member at a time. This member needs the extra quota as soon as
+        // its own alarm is disarmed, or it would raise that alarm again.
         let own = self.machine.alarms.has(local, kind);
         let was_own = std::mem::replace(&mut self.own_nospace, own);
         let was_raised = std::mem::replace(&mut self.nospace, nospace);
         if (was_raised && !nospace) || (was_own && !own) {
             let shared = &self.deps.shared;
-            shared.set_lifted(self.options.quota.lifted(shared.sizes().live));
+            shared.set_disarmed(self.options.quota.disarmed(shared.sizes().live));
         }
         self.applier_metrics.alarms(&self.machine.alarms);
     }

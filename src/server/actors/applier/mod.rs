@@ -302,7 +302,7 @@ impl Actor for Applier {
         }
         if !self.nospace {
             let shared = &self.deps.shared;
-            shared.set_lifted(self.options.quota.lifted_before(shared.sizes().live));
+            shared.set_disarmed(self.options.quota.disarmed_before(shared.sizes().live));
         }
     }
 }

@@ -34,7 +34,7 @@ impl Applier {
     ///
     /// - the token of each login
     /// - each lease grant and revoke, queued in the lease manager's mailbox
-    /// - the raised quota that follows a lifted NOSPACE alarm
+    /// - the raised quota that follows a disarmed NOSPACE alarm
     /// - the pending snapshot that follows a lowered cluster version
     pub(super) fn prepare_readers(&mut self, effects: &mut Effects) {
         for change in &effects.tokens {

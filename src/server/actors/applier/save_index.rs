@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 use super::Applier;
 use crate::actors::answer;
 use crate::runtime::spawn::blocking;
-use crate::state::shared::SpaceClaim;
+use crate::state::shared::SpaceReservation;
 
 /// Saves the key index without throttling, if that would speed up the next start. Replies when
 /// done.
@@ -33,7 +33,7 @@ pub struct SaveIndex(pub oneshot::Sender<()>);
 #[rtype(result = "()")]
 pub struct IndexDropped;
 
-/// The disk space that a save claims for each revision, with its share of the keys.
+/// The disk space that a save reserves for each revision, with its share of the keys.
 const REVISION_BYTES: u64 = 64;
 
 /// The pause for each MiB written, which limits a background save to 20 MiB/s.
@@ -118,8 +118,8 @@ impl Applier {
         let (shared, hurry) = (self.deps.shared.clone(), self.saving.hurry.clone());
         let bytes = self.machine.store.now().index().revisions() as u64 * REVISION_BYTES;
         let written = async move {
-            let claim = shared.claim_space(Writer::SavedIndex, bytes).await;
-            write(file, encoder, hurry, claim.map_err(|_| io::ErrorKind::StorageFull)?).await
+            let reservation = shared.reserve_space(Writer::SavedIndex, bytes).await;
+            write(file, encoder, hurry, reservation.map_err(|_| io::ErrorKind::StorageFull)?).await
         };
         ctx.spawn(written.into_actor(self).map(move |written, this, ctx| {
             let now = this.deps.shared.now();
@@ -214,7 +214,7 @@ async fn write(
     file: IndexFile,
     encoder: Encoder,
     hurry: Arc<AtomicBool>,
-    claim: SpaceClaim,
+    reservation: SpaceReservation,
 ) -> io::Result<u64> {
     /// The state after writing a chunk: the remaining work, or the size of the finished file.
     enum Step {
@@ -233,7 +233,7 @@ async fn write(
         if !hurries {
             tokio::time::sleep(PAUSE).await;
         }
-        let is_revoked = claim.is_revoked();
+        let is_revoked = reservation.is_revoked();
         let next = blocking(move || {
             if is_revoked {
                 return Err(io::ErrorKind::StorageFull.into());

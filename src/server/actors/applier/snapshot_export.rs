@@ -20,7 +20,7 @@ use tokio::sync::oneshot;
 
 use crate::actors::applier::{Applier, Flush};
 use crate::runtime::spawn::{blocking, blocks_here};
-use crate::state::shared::{PublishedState, Shared, SpaceClaim};
+use crate::state::shared::{PublishedState, Shared, SpaceReservation};
 
 /// Exports a snapshot for a peer. It includes at least all entries that were applied before this
 /// call. If the peer is slow, a temporary file is created in `dir`.
@@ -35,10 +35,11 @@ pub async fn export(
 ) -> Result<ExportedSnapshot, ExportError> {
     let dir = dir.to_path_buf();
     let (deliver, delivery) = oneshot::channel();
-    let claim = shared.claim_snapshot().await;
+    let reservation = shared.reserve_for_snapshot().await;
     let producing = with_flushed(shared, applier, move |shared, now, is_wanted| {
-        let order = Order { target: ExportTarget::Member, form, dir: &dir, claim, is_wanted };
-        with_producer(shared, &*now.engine, order, |producer| {
+        let options =
+            ExportOptions { target: ExportTarget::Member, form, dir: &dir, reservation, is_wanted };
+        with_producer(shared, &*now.engine, options, |producer| {
             let v2_at = |index| shared.v2_at(index);
             let deliver = |exported| drop(deliver.send(exported));
             produce_snapshot(&*now.engine, &now.members, &v2_at, producer, deliver)
@@ -54,12 +55,12 @@ pub async fn export(
 }
 
 /// What a [`Producer`] is to make.
-pub struct Order<'a> {
+pub struct ExportOptions<'a> {
     pub target: ExportTarget,
     pub form: Form,
-    /// The directory for a temporary file, which is made only with a `claim`.
+    /// The directory for a temporary file, which is made only with a `reservation`.
     pub dir: &'a Path,
-    pub claim: Option<SpaceClaim>,
+    pub reservation: Option<SpaceReservation>,
     pub is_wanted: &'a dyn Fn() -> bool,
 }
 
@@ -70,14 +71,14 @@ pub struct Order<'a> {
 pub fn with_producer<T>(
     shared: &Shared,
     engine: &dyn Engine,
-    Order { target, form, dir, claim, is_wanted }: Order<'_>,
+    ExportOptions { target, form, dir, reservation, is_wanted }: ExportOptions<'_>,
     work: impl FnOnce(&Producer<'_>) -> T,
 ) -> Result<T, EngineError> {
     // A simulation must not depend on the real disk, and has no second thread to read a database
     // while it is made.
-    let (claim, slow_after) = match blocks_here() {
-        true => (Some(SpaceClaim::default()), Duration::ZERO),
-        false => (claim, SLOW_AFTER),
+    let (reservation, slow_after) = match blocks_here() {
+        true => (Some(SpaceReservation::default()), Duration::ZERO),
+        false => (reservation, SLOW_AFTER),
     };
     let size = || engine.size().unwrap_or(0);
     let is_for_peer = target == ExportTarget::Member;
@@ -93,7 +94,7 @@ pub fn with_producer<T>(
             shared.disk.note_ended_stream(is_for_peer.then(|| shared.published.load().applied));
         },
         live_bytes: engine.size_in_use()?,
-        permit: Cell::new(claim.map(|claim| Arc::new(claim) as Arc<dyn Permit>)),
+        permit: Cell::new(reservation.map(|reservation| Arc::new(reservation) as Arc<dyn Permit>)),
         slow_after,
         stall_timeout: STALL_TIMEOUT,
         is_wanted,

@@ -636,7 +636,7 @@ fn a_write_beyond_the_quota_succeeds_once_the_alarm_is_in_force() {
         let mut rig = Rig::start(dir.path(), false);
         rig.found();
         rig.applied().await;
-        rig.shared.set_lifted(Some(1));
+        rig.shared.set_disarmed(Some(1));
         let (id, (reply, mut answer)) = (rig.shared.next_id(), oneshot::channel());
         let data = LoggedCommand::new(id, put("k", "v")).encode();
         let proposals = vec![crate::actors::request::Proposal { id, data, reply: reply.into() }];

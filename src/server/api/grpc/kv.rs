@@ -202,8 +202,8 @@ impl Kv {
         // from the applier instead.
         let is_permitted =
             || check(&member.published(), &principal, &need_of_entry(&command)).is_ok();
-        let _claim = match member.limits_deletes() && is_permitted() {
-            true => Box::pin(member.claim_tombstones(&command)).await?,
+        let _reservation = match member.limits_deletes() && is_permitted() {
+            true => Box::pin(member.reserve_for_tombstones(&command)).await?,
             false => None,
         };
         let mut bytes = 0;

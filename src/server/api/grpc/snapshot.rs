@@ -18,7 +18,7 @@ use tokio::sync::mpsc::error::TrySendError;
 use tokio::sync::{Notify, mpsc, oneshot};
 use tonic::Status;
 
-use crate::actors::applier::snapshot_export::{Order, with_producer};
+use crate::actors::applier::snapshot_export::{ExportOptions, with_producer};
 use crate::member::Member;
 use crate::runtime::spawn::blocking;
 use crate::status;
@@ -193,15 +193,15 @@ async fn gather(
     is_wanted: impl Fn() -> bool + Send + 'static,
 ) -> Result<Database, Status> {
     let (deliver, delivery) = oneshot::channel();
-    let claim = member.claim_snapshot().await;
+    let reservation = member.reserve_for_snapshot().await;
     let producing = blocking(move || {
         let engine = member.now().engine.clone();
         let _reading = InFlight::new(member.metrics().db_open_read_txns.clone());
         let view = engine.view().map_err(|error| member.engine_error(&error))?;
         let (target, form) = (ExportTarget::Client, Form::File);
-        let order = Order { target, form, dir: &dir, claim, is_wanted: &is_wanted };
+        let options = ExportOptions { target, form, dir: &dir, reservation, is_wanted: &is_wanted };
         let run = |producer: &Producer<'_>| producer.run(&*view, |db| drop(deliver.send(db)));
-        with_producer(member.shared(), &*engine, order, run)
+        with_producer(member.shared(), &*engine, options, run)
             .map_err(|error| member.engine_error(&error))?
             .map_err(|error| member.engine_error(&error))
     });

@@ -8,7 +8,7 @@ use bytes::{Buf, Bytes, BytesMut};
 use futures_util::StreamExt;
 use quorate_core::bbolt::{SIZE_PREFIX_BYTES, size_by_prefix};
 use quorate_proto::raftpb::Message as RaftMessage;
-use quorate_storage::install::{InstallError, Receipt};
+use quorate_storage::install::{IncomingSnapshot, InstallError};
 
 use super::Progress;
 use crate::peer::codec::{CodecError, MESSAGE_BYTES_MAX, decode_message};
@@ -106,33 +106,33 @@ impl Incoming {
         Ok(size_by_prefix(&prefix).unwrap_or(0))
     }
 
-    /// Writes the rest of the body to `receipt`, and returns that unfinished.
+    /// Writes the rest of the body to `transfer`, and returns that unfinished.
     ///
     /// # Errors
-    /// Those of the connection and the disk, or the one that `abort` ends with. The receipt's files
-    /// are gone on return.
+    /// Those of the connection and the disk, or the one that `abort` ends with. The transfer's
+    /// files are gone on return.
     pub async fn store(
         &mut self,
-        receipt: Receipt,
+        transfer: IncomingSnapshot,
         progress: &mut Progress,
         abort: impl Future<Output = ReceiveError>,
-    ) -> Result<Receipt, ReceiveError> {
-        let write = |mut receipt: Receipt, frames: Vec<Bytes>| {
-            blocking(move || frames.iter().try_for_each(|it| receipt.write(it)).map(|()| receipt))
+    ) -> Result<IncomingSnapshot, ReceiveError> {
+        let write = |mut transfer: IncomingSnapshot, frames: Vec<Bytes>| {
+            blocking(move || frames.iter().try_for_each(|it| transfer.write(it)).map(|()| transfer))
         };
-        let (mut abort, mut writing) = (pin!(abort), write(receipt, Vec::new()));
+        let (mut abort, mut writing) = (pin!(abort), write(transfer, Vec::new()));
         loop {
             let read = tokio::select! {
                 biased;
                 error = &mut abort => Err(error),
                 read = self.step(progress) => read,
             };
-            let receipt = writing.await.map_err(|_| ReceiveError::Stopped)??;
+            let transfer = writing.await.map_err(|_| ReceiveError::Stopped)??;
             match read {
-                Ok(frames) if frames.is_empty() => return Ok(receipt),
-                Ok(frames) => writing = write(receipt, frames),
+                Ok(frames) if frames.is_empty() => return Ok(transfer),
+                Ok(frames) => writing = write(transfer, frames),
                 Err(error) => {
-                    blocking(move || drop(receipt)).await.ok();
+                    blocking(move || drop(transfer)).await.ok();
                     return Err(error);
                 }
             }

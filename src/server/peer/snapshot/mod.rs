@@ -8,15 +8,17 @@
 //!
 //! A follower gets a snapshot when it needs entries that the leader no longer holds in memory.
 //!
-//! 1. The leader's peer gets a `MsgSnap` from raft, and asks the receiver at [`HEAD_LAST_PATH`]
-//!    whether it has room. etcd and earlier releases do not know that path, and get a plain file
-//!    at [`FILE_PATH`].
+//! 1. The leader's peer gets a `MsgSnap` from raft (`send.rs`), and asks the receiver at
+//!    [`HEAD_LAST_PATH`] whether it has room. etcd and earlier releases do not know that path, and
+//!    get a plain file at [`FILE_PATH`].
 //! 2. The applier commits all applied entries to the engine (`actors/applier/snapshot_export.rs`).
-//!    A single view of the engine is streamed. The view may be newer than raft's offer.
-//! 3. The receiver builds its engine as the bytes arrive, or stores a file. Then it passes the
-//!    message to raft.
-//! 4. If raft accepts it, the WAL writer writes the `.snap` file, the WAL record and the hard
-//!    state, and syncs each in this order.
+//!    `src/storage/export.rs` writes one view of the engine as a database, and
+//!    `src/storage/outgoing/` streams that. The view may be newer than raft's offer.
+//! 3. The receiver (`receive.rs`) reads the body (`incoming.rs`). As the bytes arrive,
+//!    `src/storage/install/incoming_snapshot.rs` builds an engine of them, or stores a file. Then
+//!    the message goes to raft.
+//! 4. If raft accepts it, the WAL writer (`actors/wal_writer.rs`) writes the `.snap` file, the WAL
+//!    record and the hard state, and syncs each in this order.
 //! 5. The applier replaces the engine (`actors/applier/install.rs`). It informs the lease manager,
 //!    publishes store and engine together, and informs the watch hub and the compactor. Readers
 //!    get both as a pair, so they never mix old and new.

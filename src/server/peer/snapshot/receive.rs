@@ -31,7 +31,7 @@ use crate::peer::raft_routes::{
     PeerHandler, check_post, refuse, refuse_cluster, refuse_message, text_of, with_cluster,
 };
 use crate::runtime::spawn::blocking;
-use crate::state::shared::{ROOM_POLL, SpaceClaim};
+use crate::state::shared::{ROOM_POLL, SpaceReservation};
 
 /// The metric label of a sender whose request did not name it.
 const UNKNOWN_SENDER: &str = "UNKNOWN_SNAPSHOT_SENDER";
@@ -64,16 +64,16 @@ impl Snapshots {
         *self.refusal.lock() = Some((Instant::now() + REFUSE_FOR.max(3 * took), text.to_owned()));
     }
 
-    async fn claim(&self, needed: u64) -> Result<SpaceClaim, InstallError> {
-        let Some(shared) = &self.shared else { return Ok(SpaceClaim::default()) };
-        let claimed = shared.claim_space(Writer::ReceivedSnapshot, needed).await;
-        claimed.map_err(|room| InstallError::NoRoom { needed, room })
+    async fn reserve(&self, needed: u64) -> Result<SpaceReservation, InstallError> {
+        let Some(shared) = &self.shared else { return Ok(SpaceReservation::default()) };
+        let reserved = shared.reserve_space(Writer::ReceivedSnapshot, needed).await;
+        reserved.map_err(|room| InstallError::NoRoom { needed, room })
     }
 
-    /// Ends when a receipt has to be given up.
-    async fn abort(&self, claim: &SpaceClaim) -> ReceiveError {
+    /// Ends when a transfer has to be given up.
+    async fn abort(&self, reservation: &SpaceReservation) -> ReceiveError {
         while !self.is_closed.load(Ordering::Relaxed) {
-            if claim.is_revoked() {
+            if reservation.is_revoked() {
                 return ReceiveError::Revoked;
             }
             tokio::time::sleep(ROOM_POLL).await;
@@ -229,13 +229,14 @@ async fn store(
     let needed = stream.map_or(size, |sizes| sizes.needed);
     let Snapshots { installer, shared, .. } = &net.snapshots;
     let room = shared.as_ref().and_then(|shared| shared.disk.snapshot_room());
-    let (installer, claim) = (installer.clone(), net.snapshots.claim(needed).await?);
+    let (installer, reservation) = (installer.clone(), net.snapshots.reserve(needed).await?);
     let mut progress = Progress::new(net.metrics, Direction::Receive, from, size);
     let stored = async {
-        let receipt = on_disk(move || installer.receive(&snapshot, form)).await?;
-        let receipt = incoming.store(receipt, &mut progress, net.snapshots.abort(&claim)).await?;
+        let transfer = on_disk(move || installer.receive(&snapshot, form)).await?;
+        let transfer =
+            incoming.store(transfer, &mut progress, net.snapshots.abort(&reservation)).await?;
         let old_bytes = shared.as_ref().map_or(0, |shared| shared.sizes().physical);
-        on_disk(move || receipt.check_room(old_bytes).and_then(|()| receipt.finish())).await
+        on_disk(move || transfer.check_room(old_bytes).and_then(|()| transfer.finish())).await
     };
     let error = match stored.await {
         Ok(snapshot) => return Ok((progress.get().0, snapshot)),

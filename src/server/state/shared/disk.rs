@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
 use quorate_core::disk_space::{Notice, Peer, Verdict};
-use quorate_core::space_account::Judgement;
+use quorate_core::space_account::SpaceDecision;
 use quorate_core::types::{Index, MemberId, Uptime};
 use tokio::sync::watch;
 
@@ -28,7 +28,7 @@ pub struct DiskState {
     /// The disk status that this member reports to its peers.
     notice: watch::Sender<Notice>,
     peers: Mutex<BTreeMap<MemberId, (Notice, Uptime)>>,
-    /// The parts of the space manager's last judgement that writes check.
+    /// The parts of the space manager's last decision that writes check.
     is_full: AtomicBool,
     limits_deletes: AtomicBool,
     is_reserve_used_up: AtomicBool,
@@ -67,18 +67,18 @@ impl DiskState {
         });
     }
 
-    pub fn publish(&self, judgement: &Judgement) {
-        let deletes = judgement.quorum_delete_room;
-        self.is_full.store(judgement.verdict == Verdict::Full, Ordering::Relaxed);
+    pub fn publish(&self, decision: &SpaceDecision) {
+        let deletes = decision.quorum_delete_room;
+        self.is_full.store(decision.verdict == Verdict::Full, Ordering::Relaxed);
         self.limits_deletes.store(deletes.is_some(), Ordering::Relaxed);
         self.is_reserve_used_up.store(deletes.is_some_and(|it| !it.has_reserve), Ordering::Relaxed);
-        *self.copy_room.lock() = judgement.copy_room;
-        *self.snapshot_room.lock() = judgement.snapshot_room;
-        self.stream_floor.store(judgement.stream_floor, Ordering::Relaxed);
+        *self.copy_room.lock() = decision.copy_room;
+        *self.snapshot_room.lock() = decision.snapshot_room;
+        self.stream_floor.store(decision.stream_floor, Ordering::Relaxed);
         self.change_notice(|notice| {
-            notice.is_short = judgement.is_short;
-            notice.may_lift = judgement.may_lift;
-            notice.delete_room = judgement.delete_room;
+            notice.is_short = decision.is_short;
+            notice.may_disarm = decision.may_disarm;
+            notice.delete_room = decision.delete_room;
         });
     }
 
@@ -98,17 +98,17 @@ impl DiskState {
         self.is_reserve_used_up.load(Ordering::Relaxed)
     }
 
-    /// See [`Judgement::copy_room`].
+    /// See [`SpaceDecision::copy_room`].
     pub fn copy_room(&self) -> Option<u64> {
         *self.copy_room.lock()
     }
 
-    /// See [`Judgement::snapshot_room`].
+    /// See [`SpaceDecision::snapshot_room`].
     pub fn snapshot_room(&self) -> Option<u64> {
         *self.snapshot_room.lock()
     }
 
-    /// See [`Judgement::stream_floor`].
+    /// See [`SpaceDecision::stream_floor`].
     pub fn stream_floor(&self) -> u64 {
         // Even without a reserve, a snapshot must not take the space of the next commit.
         self.stream_floor.load(Ordering::Relaxed).max(4 << 20)

@@ -10,7 +10,7 @@
 //! | `scheduler`, auth tokens | transport, watch hub, applier | Every read needs them for admission |
 //! | `limiter` | rule keeper, prefix counter, applier, transport, watch hub | Every call is checked against the limits |
 //! | `sizes`, `measured` | committer, applier, monitor, defragmentation | Quota checks never wait |
-//! | `lifted_live` | applier, space manager | Quota checks never wait |
+//! | `disarmed_live` | applier, space manager | Quota checks never wait |
 //! | `disk` | space manager, raft, applier, committer, WAL writer, peer connections, exports | Each write checks it, and the writers' threads may hang on the disk |
 //! | `space_manager` | the start | It is only an address, which writers on nearly every thread need |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
@@ -24,7 +24,6 @@
 //! `v2_watchers.rs`), and to the backup shipper (`Tap`). Request IDs, metrics and trace timings are
 //! shared too.
 
-mod claims;
 mod clock;
 mod disk;
 mod history;
@@ -33,6 +32,7 @@ mod pins;
 mod published;
 mod raft_state;
 mod refusals;
+mod reservations;
 mod space;
 #[cfg(test)]
 pub(crate) mod tests;
@@ -67,8 +67,6 @@ use crate::state::hub_backlog::Backlog;
 use crate::state::limiter::Limiter;
 use crate::state::liveness::Liveness;
 
-pub(crate) use claims::ClaimHandle;
-pub use claims::{ROOM_POLL, SpaceClaim, SpaceEvent};
 pub use clock::system_time;
 pub use disk::{DiskState, Overlay};
 pub use history::SharedHistory;
@@ -76,6 +74,8 @@ pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
 pub use raft_state::RaftView;
 pub use refusals::{Refused, Source};
+pub(crate) use reservations::ReservationHandle;
+pub use reservations::{ROOM_POLL, SpaceEvent, SpaceReservation};
 
 /// Returns a random number, which differs between restarts.
 pub fn random() -> u64 {
@@ -108,9 +108,9 @@ pub struct Shared {
     sizes: [AtomicU64; 2],
     /// The last raft index that `sizes` includes.
     measured: AtomicU64,
-    /// The raised limit on live bytes after a NOSPACE alarm was lifted, until enough space is
+    /// The raised limit on live bytes after a NOSPACE alarm was disarmed, until enough space is
     /// freed. 0 means the configured limit.
-    lifted_live: AtomicU64,
+    disarmed_live: AtomicU64,
     /// The commit index in the WAL at startup.
     pub committed_at_start: Index,
     /// The revision at startup, if this member bootstrapped the cluster together with others.
@@ -179,7 +179,7 @@ impl Shared {
             same_restore: Mutex::default(),
             sizes: Default::default(),
             measured: AtomicU64::new(applied.0),
-            lifted_live: AtomicU64::new(0),
+            disarmed_live: AtomicU64::new(0),
             committed_at_start: applied,
             founding_revision: None,
             holds_version: false,

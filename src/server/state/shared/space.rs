@@ -63,17 +63,17 @@ impl Shared {
         self.published.load().engine.compression().map_or(0, Compression::extra_reclaim_bytes)
     }
 
-    /// Returns the effective quota. It exceeds the configured one after a NOSPACE alarm was lifted:
-    /// see [`Quota::lifted`].
+    /// Returns the effective quota. It exceeds the configured one after a NOSPACE alarm was
+    /// disarmed: see [`Quota::disarmed`].
     pub fn quota(&self, configured: Quota) -> Quota {
-        match self.lifted_live.load(Ordering::Relaxed) {
+        match self.disarmed_live.load(Ordering::Relaxed) {
             0 => configured,
             live => Quota { live: Some(live), ..configured },
         }
     }
 
     /// Overrides the limit on live bytes. `None` restores the configured limit.
-    pub fn set_lifted(&self, live: Option<u64>) {
-        self.lifted_live.store(live.unwrap_or(0), Ordering::Relaxed);
+    pub fn set_disarmed(&self, live: Option<u64>) {
+        self.disarmed_live.store(live.unwrap_or(0), Ordering::Relaxed);
     }
 }

@@ -32,7 +32,7 @@ impl Promise {
             Self::NoWriteIsLost => "no write is lost",
             Self::NoTermIsWonTwice => "no term is won twice",
             Self::NoAbandonedCopyCommits => "no abandoned copy commits",
-            Self::NoSoundMemberIsStopped => "no sound member is stopped",
+            Self::NoSoundMemberIsStopped => "no healthy member is stopped",
             Self::ANewAcceptanceWorks => "a new acceptance works",
         }
     }

@@ -279,7 +279,7 @@ async fn serve(
     if let Some(ledger_keeper) = ledger_keeper {
         ledger_keeper.start(checks.dialer.clone()).await;
     }
-    checks.shared.begin_lifting_alarms();
+    checks.shared.begin_disarming_alarms();
     assembly::start_checks(&config, &checks);
     is_ready.set(true);
 }

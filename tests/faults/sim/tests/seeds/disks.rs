@@ -267,7 +267,7 @@ fn the_last_quorum_stops_writes_before_one_of_its_disks_is_full() {
 }
 
 #[test]
-fn the_disk_alarm_of_a_member_that_is_down_is_lifted() {
+fn the_disk_alarm_of_a_member_that_is_down_is_disarmed() {
     operate_three(async |operator| {
         lead(operator, 0).await;
         [1, 2].into_iter().for_each(|at| set_free(&operator.world, at, SHORT));
@@ -353,7 +353,7 @@ fn a_member_that_has_not_applied_the_end_of_an_alarm_refuses_no_write() {
         sleep(TICK).await;
         operator.world.stop(2, Some("applier"), 5 * TICK);
         alarm(operator, Deactivate).await;
-        assert!(put(operator, 2).await.unwrap(), "a lifted alarm refuses a write");
+        assert!(put(operator, 2).await.unwrap(), "a disarmed alarm refuses a write");
     });
 }
 

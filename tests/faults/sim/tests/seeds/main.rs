@@ -38,7 +38,7 @@ const LIFE_SECONDS: u64 = 3;
 
 /// What has to happen among this many seeds, or the simulator has gone quiet.
 const EXPECTED: &[&str] = &[
-    "alarm lifted by hand",
+    "alarm disarmed by hand",
     "all feature gates off",
     "all feature gates on",
     "authentication switched on",

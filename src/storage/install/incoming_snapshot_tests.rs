@@ -1,4 +1,4 @@
-//! Tests receipts and their installs, with every engine.
+//! Tests transfers and their installs, with every engine.
 
 use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
@@ -72,9 +72,9 @@ fn receive(
     form: Form,
     bytes: &[u8],
 ) -> Result<(), InstallError> {
-    let mut receipt = installer.receive(&snapshot(index, &[1], &[]), form)?;
-    bytes.chunks(100_000).try_for_each(|chunk| receipt.write(chunk))?;
-    receipt.finish().map(drop)
+    let mut transfer = installer.receive(&snapshot(index, &[1], &[]), form)?;
+    bytes.chunks(100_000).try_for_each(|chunk| transfer.write(chunk))?;
+    transfer.finish().map(drop)
 }
 
 /// Returns the index of the engine, which must have all rows of that index and no others.
@@ -183,7 +183,7 @@ fn an_install_removes_older_engines_and_admits_none_afterwards() {
         [false, false, true]
     );
     assert_eq!([9, 10].map(arrives), [false, true]);
-    installer.forget_arrivals().unwrap();
+    installer.forget_received().unwrap();
     assert!(installer.received_engines().unwrap().is_empty() && arrives(9));
 }
 
@@ -194,15 +194,15 @@ fn a_file_is_refused_unless_its_engine_fits_in_place_of_the_old_one() {
     let open: OpenEngine = Arc::new(|_| Ok(Arc::new(engine_memory::Memory::new())));
     let home = Some(Home::own(dir.join("engine")));
     let installer = Installer::new(Arc::new(disk.clone()), snaps, home, open, version());
-    let mut receipt = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
-    receipt.write(&sent(9, Form::File)).unwrap();
+    let mut transfer = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
+    transfer.write(&sent(9, Form::File)).unwrap();
     disk.report_space(Some(Space { free: 100_000, size: 1 << 30, ..Space::default() }));
-    let error = receipt.check_room(100_000).unwrap_err().to_string();
+    let error = transfer.check_room(100_000).unwrap_err().to_string();
     assert!(
         error.starts_with("the snapshot needs 1 MiB of disk space, and this member lacks 1 MiB"),
         "{error}"
     );
-    receipt.check_room(1 << 20).unwrap();
+    transfer.check_room(1 << 20).unwrap();
 }
 
 #[test]
@@ -217,10 +217,10 @@ fn an_engine_that_compresses_needs_less_room() {
             .with_compression(move || compresses);
         let streams = [None, Some(10), Some(70)].map(|stored| installer.stream_bytes(100, stored));
         assert_eq!(streams, [100, if compresses { 20 } else { 100 }, 100]);
-        let mut receipt = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
-        receipt.write(&sent(9, Form::File)).unwrap();
+        let mut transfer = installer.receive(&snapshot(9, &[1], &[]), Form::File).unwrap();
+        transfer.write(&sent(9, Form::File)).unwrap();
         disk.report_space(Some(Space { free: 0, size: 1 << 30, ..Space::default() }));
-        let Err(InstallError::NoRoom { needed, .. }) = receipt.check_room(0) else {
+        let Err(InstallError::NoRoom { needed, .. }) = transfer.check_room(0) else {
             panic!("a full disk has room");
         };
         needs.push(needed);
@@ -255,7 +255,7 @@ fn a_power_loss_at_any_step_leaves_the_old_state_or_the_new_one() {
     for (engine, form) in durable_engines().flat_map(|engine| FORMS.map(|form| (engine, form))) {
         let (dir, _) = with_old_engine(engine);
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["install::receipt_tests::traced_member", "--exact", "--ignored"]);
+        command.args(["install::incoming_snapshot_tests::traced_member", "--exact", "--ignored"]);
         let case = format!("{} {form:?} {}", engine.name(), dir.path().display());
         command.env("TRACED_MEMBER", &case).stdin(Stdio::null()).stdout(Stdio::null());
         let (log, status) = trace(command, dir.path()).unwrap().wait().unwrap();

@@ -18,7 +18,7 @@ use crate::{FileError, above, remove};
 const RECEIVING: &str = ".receiving-";
 const RECEIVED: &str = ".received-";
 
-/// What a receipt has computed from the bytes of a snapshot.
+/// What a transfer has computed from the bytes of a snapshot.
 pub(super) struct Prepared {
     pub(super) store: RestoredStore,
     /// Set for a file that is to become the engine.
@@ -27,7 +27,7 @@ pub(super) struct Prepared {
 
 /// Shared by all installers of one data directory.
 #[derive(Clone, Default)]
-pub struct Arrivals(Arc<Mutex<State>>);
+pub struct ReceivedEngines(Arc<Mutex<State>>);
 
 /// Its lock is also held while a snapshot's files get or lose their final names, so that they
 /// always match `prepared`.
@@ -38,7 +38,7 @@ pub(super) struct State {
     pub(super) useful_from: u64,
 }
 
-impl Arrivals {
+impl ReceivedEngines {
     pub(super) fn lock(&self) -> MutexGuard<'_, State> {
         self.0.lock()
     }
@@ -87,7 +87,7 @@ impl Installer {
     /// Removes the data of all snapshots, at the end of a start. `start` is the index of the newest
     /// one in the WAL, which an engine in memory needs at each start, and any other contains.
     pub fn discard_all_at(&self, start: u64, applied: u64) -> Result<(), InstallError> {
-        self.arrivals.lock().useful_from = applied + 1;
+        self.received.lock().useful_from = applied + 1;
         self.discard_if(&|of| self.is_persistent() || of != start)
     }
 
@@ -98,14 +98,14 @@ impl Installer {
     }
 
     /// Removes all received engines, once a repair has a copy in their place. They may be damaged.
-    pub fn forget_arrivals(&self) -> Result<(), InstallError> {
-        self.arrivals.lock().useful_from = 0;
+    pub fn forget_received(&self) -> Result<(), InstallError> {
+        self.received.lock().useful_from = 0;
         self.remove_engines(&|_| true)
     }
 
     /// Records that the engine contains the snapshot at `index`.
     pub(super) fn installed(&self, index: u64) -> Result<(), InstallError> {
-        self.arrivals.lock().useful_from = index + 1;
+        self.received.lock().useful_from = index + 1;
         self.remove_engines(&|of| of <= index)
     }
 
@@ -119,8 +119,8 @@ impl Installer {
     }
 
     fn remove_engines(&self, is_unneeded: &dyn Fn(u64) -> bool) -> Result<(), InstallError> {
-        let mut arrivals = self.arrivals.lock();
-        arrivals.prepared.retain(|index, _| !is_unneeded(*index));
+        let mut state = self.received.lock();
+        state.prepared.retain(|index, _| !is_unneeded(*index));
         let Some(home) = &self.home else { return Ok(()) };
         for index in indexes(&*self.disk, home, RECEIVED)?.into_iter().filter(|of| is_unneeded(*of))
         {

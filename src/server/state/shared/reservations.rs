@@ -31,7 +31,7 @@ pub enum SpaceEvent {
     /// raised.
     QuotaExceeded(Limit, oneshot::Sender<()>),
     /// A refusal has the bytes that there is room for.
-    Claim { writer: Writer, bytes: u64, reply: oneshot::Sender<Result<SpaceClaim, u64>> },
+    Reserve { writer: Writer, bytes: u64, reply: oneshot::Sender<Result<SpaceReservation, u64>> },
     /// The entries up to this index have added writes that take this much disk space.
     Spent(Index, u64),
     /// A write that cannot be refused needs more space on this volume, or may need it.
@@ -42,29 +42,29 @@ pub enum SpaceEvent {
 
 /// Disk space that is set aside for a writer, until it drops this.
 #[derive(Clone, Default, Debug)]
-pub struct SpaceClaim(Arc<AtomicBool>);
+pub struct SpaceReservation(Arc<AtomicBool>);
 
-impl SpaceClaim {
+impl SpaceReservation {
     /// Whether the writer has to stop and remove its file, because the space is needed.
     pub fn is_revoked(&self) -> bool {
         self.0.load(Ordering::Relaxed)
     }
 
-    pub(crate) fn handle(&self) -> ClaimHandle {
-        ClaimHandle(Arc::downgrade(&self.0))
+    pub(crate) fn handle(&self) -> ReservationHandle {
+        ReservationHandle(Arc::downgrade(&self.0))
     }
 }
 
-impl Permit for SpaceClaim {
+impl Permit for SpaceReservation {
     fn is_revoked(&self) -> bool {
-        SpaceClaim::is_revoked(self)
+        SpaceReservation::is_revoked(self)
     }
 }
 
-/// The space manager's end of a [`SpaceClaim`].
-pub(crate) struct ClaimHandle(Weak<AtomicBool>);
+/// The space manager's end of a [`SpaceReservation`].
+pub(crate) struct ReservationHandle(Weak<AtomicBool>);
 
-impl ClaimHandle {
+impl ReservationHandle {
     pub(crate) fn has_ended(&self) -> bool {
         self.0.strong_count() == 0
     }
@@ -84,9 +84,9 @@ impl Shared {
         }
     }
 
-    /// Lets the space manager lift alarms from now on. Call this before clients are served, because
-    /// the alarms that are active now count as the member's own.
-    pub fn begin_lifting_alarms(&self) {
+    /// Lets the space manager disarm alarms from now on. Call this before clients are served,
+    /// because the alarms that are active now count as the member's own.
+    pub fn begin_disarming_alarms(&self) {
         self.tell_space(SpaceEvent::Serving(self.published.load().alarms.clone()));
     }
 
@@ -94,15 +94,15 @@ impl Shared {
     ///
     /// # Errors
     /// The bytes that there is room for, if they are fewer.
-    pub async fn claim_space(&self, writer: Writer, bytes: u64) -> Result<SpaceClaim, u64> {
+    pub async fn reserve_space(&self, writer: Writer, bytes: u64) -> Result<SpaceReservation, u64> {
         let (reply, answer) = oneshot::channel();
-        self.tell_space(SpaceEvent::Claim { writer, bytes, reply });
-        answer.await.unwrap_or_else(|_| Ok(SpaceClaim::default()))
+        self.tell_space(SpaceEvent::Reserve { writer, bytes, reply });
+        answer.await.unwrap_or_else(|_| Ok(SpaceReservation::default()))
     }
 
     /// Asks for the disk space of a temporary copy of the engine's rows.
-    pub async fn claim_snapshot(&self) -> Option<SpaceClaim> {
-        self.claim_space(Writer::Snapshot, copy_bytes(self.sizes().live)).await.ok()
+    pub async fn reserve_for_snapshot(&self) -> Option<SpaceReservation> {
+        self.reserve_space(Writer::Snapshot, copy_bytes(self.sizes().live)).await.ok()
     }
 
     /// Raises this member's NOSPACE alarm. The future ends once it is active, or that has failed.

@@ -20,7 +20,7 @@ use quorate_core::mvcc::restore::StoreBuilder;
 use quorate_proto::raftpb;
 use quorate_telemetry::metrics::Metrics;
 
-use super::arrivals::{Prepared, received, receiving};
+use super::received_engines::{Prepared, received, receiving};
 use super::{InstallError, Installer, index_of};
 use crate::bulk_load::Batches;
 use crate::disk::SharedDisk;
@@ -28,7 +28,7 @@ use crate::outgoing::Form;
 use crate::snap_dir::DbReceiver;
 
 /// A snapshot that is being received. Dropping it unfinished removes its files.
-pub struct Receipt {
+pub struct IncomingSnapshot {
     installer: Installer,
     snapshot: raftpb::Snapshot,
     content: Content,
@@ -67,12 +67,12 @@ impl Drop for Unfinished {
 }
 
 impl Installer {
-    /// Starts receiving the database of `snapshot`. Only one receipt may be open for an index.
+    /// Starts receiving the database of `snapshot`. Only one transfer may be open for an index.
     pub fn receive(
         &self,
         snapshot: &raftpb::Snapshot,
         form: Form,
-    ) -> Result<Receipt, InstallError> {
+    ) -> Result<IncomingSnapshot, InstallError> {
         let index = index_of(snapshot);
         let content = match form {
             Form::File | Form::FileWithChecksum => Content::File(self.snaps.receive_db(index)?),
@@ -83,7 +83,7 @@ impl Installer {
             }
         };
         let (installer, snapshot) = (self.clone(), snapshot.clone());
-        Ok(Receipt { installer, snapshot, content, started: Instant::now() })
+        Ok(IncomingSnapshot { installer, snapshot, content, started: Instant::now() })
     }
 
     fn place(&self, index: u64) -> Result<Place, InstallError> {
@@ -130,8 +130,8 @@ impl Sink for Target {
     }
 }
 
-impl Receipt {
-    /// Takes the next bytes. After an error, the receipt has to be dropped.
+impl IncomingSnapshot {
+    /// Takes the next bytes. After an error, the transfer has to be dropped.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), InstallError> {
         match &mut self.content {
             Content::File(file) => file.write(bytes)?,
@@ -177,7 +177,7 @@ impl Receipt {
     }
 
     fn publish(self) -> Result<(), InstallError> {
-        let Receipt { installer, snapshot, content, .. } = self;
+        let IncomingSnapshot { installer, snapshot, content, .. } = self;
         let (decoder, target) = match content {
             Content::File(file) => return installer.publish_file(index_of(&snapshot), file, None),
             Content::HeadLast(decoder, target) => (decoder, target),
@@ -217,12 +217,12 @@ impl Installer {
         prepared: Option<Prepared>,
     ) -> Result<(), InstallError> {
         failpoint!("snapshotBeforePublish");
-        let mut arrivals = self.arrivals.lock();
+        let mut state = self.received.lock();
         // The file takes the place of an earlier one, whose bytes may differ.
-        arrivals.prepared.remove(&index);
+        state.prepared.remove(&index);
         file.finish()?;
-        if index >= arrivals.useful_from {
-            arrivals.prepared.extend(prepared.map(|prepared| (index, prepared)));
+        if index >= state.useful_from {
+            state.prepared.extend(prepared.map(|prepared| (index, prepared)));
         }
         Ok(())
     }
@@ -235,11 +235,11 @@ impl Installer {
     ) -> Result<(), InstallError> {
         let place = received(self.own_home().expect("the engine was built beside it"), index);
         failpoint!("snapshotBeforePublish");
-        let mut arrivals = self.arrivals.lock();
+        let mut state = self.received.lock();
         // An earlier engine for this index has the same state, and the WAL may rely on it.
-        if index >= arrivals.useful_from && !self.exists(&place)? {
+        if index >= state.useful_from && !self.exists(&place)? {
             self.rename(&dir.1, &place)?;
-            arrivals.prepared.insert(index, prepared);
+            state.prepared.insert(index, prepared);
         }
         self.sync_parent(&place)
     }
