@@ -68,10 +68,10 @@ impl MemoryPlan {
     }
 
     /// A snapshot is taken after this many bytes of applied entries, regardless of
-    /// `snapshot-count`, because a start holds all entries after the last snapshot in memory. With
-    /// an on-disk engine, a snapshot is only a durable commit and a WAL record.
+    /// `snapshot-count`, because a start holds all entries after the last snapshot in memory. It is
+    /// four times the share of the raft log, so that most restarts find that share filled.
     pub fn snapshot_bytes(&self) -> usize {
-        self.total.min(Self::DERIVED_MAX) / 4
+        (self.total / 2).min(256 << 20)
     }
 
     /// Returns each share with its name in the metrics.
@@ -107,8 +107,8 @@ mod tests {
     }
 
     #[test]
-    fn a_start_reads_at_most_a_quarter_of_the_budget() {
-        for (total, read) in [(64, 16), (1024, 256), (4096, 256)] {
+    fn a_start_reads_at_most_half_of_the_budget() {
+        for (total, read) in [(64, 32), (512, 256), (4096, 256)] {
             assert_eq!(MemoryPlan::new(total << 20).snapshot_bytes(), read << 20);
         }
     }

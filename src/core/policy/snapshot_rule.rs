@@ -43,13 +43,15 @@ pub struct SnapshotRule {
 }
 
 impl SnapshotRule {
-    pub fn new(entries_max: u64, bytes_max: usize, last: Index) -> Self {
+    /// The WAL has `bytes` of entries after the snapshot at `last`. They count, or else each
+    /// restart would add to what the next one has to read.
+    pub fn new(entries_max: u64, bytes_max: usize, last: Index, bytes: usize) -> Self {
         SnapshotRule {
             entries_max,
             bytes_max,
             last,
             taken: Index(0),
-            bytes: 0,
+            bytes,
             is_due: false,
             floor: Index(0),
         }
@@ -109,8 +111,15 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_bytes_from_before_a_restart_count() {
+        let mut rule = SnapshotRule::new(10, 100, Index(5), 60);
+        rule.add_bytes(40);
+        assert!(rule.becomes_due(Index(7), 0));
+    }
+
+    #[test]
     fn entries_or_bytes_make_one_snapshot_due() {
-        let mut rule = SnapshotRule::new(10, 100, Index(5));
+        let mut rule = SnapshotRule::new(10, 100, Index(5), 0);
         rule.add_bytes(99);
         assert!(!rule.becomes_due(Index(15), 0) && !rule.take_at(Index(15)));
         assert!(rule.becomes_due(Index(16), 0) && !rule.becomes_due(Index(17), 0));
@@ -125,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_batch_from_before_a_request_does_not_satisfy_it() {
-        let mut rule = SnapshotRule::new(10, 100, Index(5));
+        let mut rule = SnapshotRule::new(10, 100, Index(5), 0);
         rule.request(Index(8));
         assert!(!rule.take_at(Index(7)));
         assert!(rule.take_at(Index(8)) && rule.has_taken(Index(8)));

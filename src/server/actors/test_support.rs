@@ -246,6 +246,7 @@ impl Rig {
             snapshot_count: 10_000,
             snapshot_bytes: usize::MAX,
             snapshot_index: Index(0),
+            log_bytes: 0,
             warning_apply: TIMEOUT,
             index_changes,
             saved_index: None,

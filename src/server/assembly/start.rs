@@ -119,6 +119,7 @@ pub fn start(
         to,
         volumes,
         start,
+        log_bytes: node.log_bytes(),
         persistent,
         saved_index,
         index_changes,
@@ -296,6 +297,8 @@ struct ActorFactory<'a> {
     volumes: Volumes,
     /// The index of the snapshot that the WAL begins with.
     start: Index,
+    /// The bytes of the entries after that snapshot.
+    log_bytes: usize,
     /// Whether the engine outlives the process.
     persistent: bool,
     saved_index: Option<SavePoint>,
@@ -391,6 +394,7 @@ impl ActorFactory<'_> {
             snapshot_count: if self.persistent { raft.snapshot_count } else { u64::MAX },
             snapshot_bytes: if self.persistent { snapshot_bytes } else { usize::MAX },
             snapshot_index: self.start,
+            log_bytes: self.log_bytes,
             warning_apply: observe.warning_apply_duration,
             index_changes: self.index_changes,
             saved_index: self.saved_index,

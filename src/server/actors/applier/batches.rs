@@ -7,7 +7,7 @@
 //!
 //! A batch is usually committed without an fsync, because the WAL is durable. The engine is synced:
 //!
-//! - before a snapshot is recorded, every `snapshot-count` entries or 256 MiB of WAL
+//! - before a snapshot is recorded, every `snapshot-count` entries or `snapshot_bytes` of WAL
 //! - 10 s after the last sync, if anything was written since
 //! - after 1,000 to 5,000 deletes of a compaction, so that the engine can reuse their space
 //! - for a defragmentation, `etcdctl snapshot save`, the `Hash` call, and a compaction with

@@ -128,6 +128,8 @@ pub struct Options {
     pub snapshot_bytes: usize,
     /// The index of the newest snapshot at startup.
     pub snapshot_index: Index,
+    /// The bytes of the entries after it.
+    pub log_bytes: usize,
     /// A warning is logged if applying an entry takes at least this long.
     pub warning_apply: Duration,
     /// Save the key index once a restart would have to read this many changes from the engine.
@@ -221,6 +223,7 @@ impl Applier {
                 options.snapshot_count,
                 options.snapshot_bytes,
                 options.snapshot_index,
+                options.log_bytes,
             ),
             local: Arc::default(),
         }

@@ -126,7 +126,7 @@ impl RaftActor {
         RaftActor {
             wal: WalProgress::new(&node),
             stalls: Stalls::new(&node),
-            retention: Retention::new(share, node.log_bytes()),
+            retention: Retention::new(share),
             node,
             deps,
             options,

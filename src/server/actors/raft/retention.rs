@@ -66,14 +66,14 @@ pub(super) struct Retention {
     pub(super) is_snapshot_wanted: bool,
     /// The index of the last `VersionLowered`, or 0.
     version_lowered: Index,
-    /// The size of the raft log when a member was last unreachable. It has missed no more than
+    /// When a member last connected, and the size of the raft log then. It has missed no more than
     /// that, or else it needs a snapshot anyway.
-    missed_bytes: usize,
+    missed: Option<(Instant, usize)>,
 }
 
 impl Retention {
     /// Starts without holds. `budget` is the raft log's share of the memory budget.
-    pub(super) fn new(budget: usize, log_bytes: usize) -> Self {
+    pub(super) fn new(budget: usize) -> Self {
         Retention {
             bytes_max: budget.min(LOG_BYTES),
             memory_used: Metrics::global().memory_used.with(&["raft_log"]),
@@ -82,21 +82,19 @@ impl Retention {
             has_overflowed: false,
             is_snapshot_wanted: false,
             version_lowered: Index(0),
-            missed_bytes: log_bytes,
+            missed: None,
         }
     }
 
-    /// Returns how many bytes of entries a follower keeps. It does not know who lags, only for how
-    /// long all members have been `connected`.
-    fn follower_bytes(&mut self, connected: Option<Duration>, log_bytes: usize) -> usize {
-        match connected {
-            None => {
-                self.missed_bytes = log_bytes;
-                usize::MAX
-            }
-            Some(time) if time < CATCH_UP_TIME => LOG_BYTES_REPLICATED + self.missed_bytes,
-            Some(_) => LOG_BYTES_REPLICATED,
+    /// Returns how many bytes of entries a follower keeps. It does not know who lags, only since
+    /// when all members have been `connected`.
+    fn follower_bytes(&mut self, connected: Option<Instant>, log_bytes: usize) -> usize {
+        let Some(connected) = connected else { return usize::MAX };
+        if connected.elapsed() >= CATCH_UP_TIME {
+            return LOG_BYTES_REPLICATED;
         }
+        self.missed.take_if(|(at, _)| *at != connected);
+        LOG_BYTES_REPLICATED + self.missed.get_or_insert((connected, log_bytes)).1
     }
 }
 
@@ -181,14 +179,13 @@ impl RaftActor {
         if self.node.status().progress.iter().all(holds) { lowered } else { Index(0) }
     }
 
-    /// For how long all other members have been connected, or `None` if one is not.
-    fn connected(&self) -> Option<Duration> {
+    /// Since when all other members have been connected, or `None` if one is not, or there is none.
+    fn connected(&self) -> Option<Instant> {
         let shared = &self.deps.shared;
         let published = shared.published.load();
         let ids = published.members.members().map(|member| MemberId(member.id));
-        ids.filter(|id| *id != shared.member_id).try_fold(Duration::MAX, |shortest, id| {
-            Some(shortest.min(shared.reachable.since(id)?.elapsed()))
-        })
+        let mut others = ids.filter(|id| *id != shared.member_id);
+        others.try_fold(None, |latest, id| Some(latest.max(Some(shared.reachable.since(id)?))))?
     }
 
     /// Drops entries from memory that no follower should need.
@@ -265,19 +262,20 @@ impl Handler<VersionLowered> for RaftActor {
 mod tests {
     use super::*;
 
-    #[test]
-    fn a_follower_keeps_what_a_returning_member_may_have_missed() {
-        let (mut retention, just_now) = (Retention::new(usize::MAX, 0), Some(Duration::ZERO));
+    #[tokio::test(start_paused = true)]
+    async fn a_follower_keeps_what_a_returning_member_may_have_missed() {
+        let mut retention = Retention::new(usize::MAX);
+        let mut extra = |since, mib: usize| {
+            (retention.follower_bytes(since, mib << 20) - LOG_BYTES_REPLICATED) >> 20
+        };
         // In a new cluster nobody has missed anything, however much is written at once.
-        assert_eq!(retention.follower_bytes(just_now, 40 << 20), LOG_BYTES_REPLICATED);
-        assert_eq!(retention.follower_bytes(None, 30 << 20), usize::MAX);
-        assert_eq!(retention.follower_bytes(just_now, 35 << 20), LOG_BYTES_REPLICATED + (30 << 20));
-        assert_eq!(retention.follower_bytes(Some(CATCH_UP_TIME), 35 << 20), LOG_BYTES_REPLICATED);
-    }
-
-    #[test]
-    fn after_a_start_the_others_may_have_missed_the_whole_log() {
-        let mut retention = Retention::new(usize::MAX, 40 << 20);
-        assert!(retention.follower_bytes(Some(Duration::ZERO), 40 << 20) >= 40 << 20);
+        let founded = Some(Instant::now());
+        assert_eq!([extra(founded, 0), extra(founded, 40)], [0, 0]);
+        assert!(extra(None, 30) > LOG_BYTES >> 20);
+        tokio::time::advance(Duration::from_secs(1)).await;
+        let returned = Some(Instant::now());
+        assert_eq!([extra(returned, 30), extra(returned, 35)], [30, 30]);
+        tokio::time::advance(CATCH_UP_TIME).await;
+        assert_eq!(extra(returned, 35), 0);
     }
 }
