@@ -10,8 +10,8 @@ pub const COMPRESSION: OptionSpec = OptionSpec {
     name: "compression",
     kind: OptionKind::Choice(&[AUTO, ON, OFF]),
     default: AUTO,
-    help: "of new values, and by a defragmentation of the old ones: less space for more work; 0.5.0 refuses a \
-           directory with zstd; auto: a directory stays as it is",
+    help: "of new values, and by a defragmentation of the old ones: less space for more work; auto: a \
+           directory stays as it is",
 };
 
 /// Returns whether compression is asked for, or `None` if the choice is left open.
