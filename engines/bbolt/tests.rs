@@ -231,7 +231,7 @@ impl Disk for RecordedDisk {
     fn write_at(&self, parts: &[&[u8]], at: u64) -> io::Result<()> {
         let next = |left: i64| (left > 0).then(|| left - 1);
         let left = &self.recorder.writes_left;
-        if left.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) == Err(0) {
+        if left.try_update(Ordering::AcqRel, Ordering::Acquire, next) == Err(0) {
             return Err(ErrorKind::StorageFull.into());
         }
         self.disk.write_at(parts, at)?;

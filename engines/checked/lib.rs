@@ -32,7 +32,7 @@ use engine_api::{
 use engine_shared::ONE_AT_A_TIME;
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::ReclaimLock;
-use parking_lot::{Mutex, MutexGuard, RwLock};
+use parking_lot::{FairMutexGuard, Mutex, RwLock};
 
 use format::ROOT;
 pub use format::{COMPRESSION_KEY, fuzz, is_hidden};
@@ -171,7 +171,7 @@ impl Checked {
         self.damage.note(self.reload())?;
         let mut alone = ONE_AT_A_TIME.lock();
         scan_in_slices(self, &mut |_| {
-            MutexGuard::bump(&mut alone);
+            FairMutexGuard::bump(&mut alone);
             self.reclaiming.check().map_or(ControlFlow::Break(()), ControlFlow::Continue)
         })?;
         drop(alone);

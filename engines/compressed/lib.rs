@@ -35,7 +35,7 @@ use engine_api::{
 use engine_checked::Checked;
 use engine_shared::poison::Poison;
 use engine_shared::reclaim::ReclaimLock;
-use parking_lot::{Mutex, RwLock};
+use parking_lot::{FairMutex, Mutex, RwLock};
 
 use catalog::is_hidden;
 use frame::{Decoders, Encoder, VALUE_BYTES_MAX, is_frame};
@@ -61,7 +61,8 @@ pub struct Compressed {
     dir: PathBuf,
     settings: Settings,
     limits: Limits,
-    writer: Mutex<Writer>,
+    /// It is fair, so that a commit gets its turn between two steps of a rewrite.
+    writer: FairMutex<Writer>,
     /// A decoder is added before the commit that stores its dictionary, and removed after the one
     /// that deletes it.
     decoders: RwLock<Arc<Decoders>>,
@@ -89,7 +90,7 @@ impl Compressed {
             dir: dir.to_path_buf(),
             settings,
             limits: Limits::DEFAULT,
-            writer: Mutex::default(),
+            writer: FairMutex::default(),
             decoders: RwLock::default(),
             summary: Mutex::default(),
             damage: OnceLock::new(),
@@ -101,7 +102,7 @@ impl Compressed {
         engine.load(&mut writer)?;
         engine.settings.is_on.get_or_insert(writer.catalog.is_on);
         engine.publish(&writer.catalog);
-        engine.writer = Mutex::new(writer);
+        engine.writer = FairMutex::new(writer);
         Ok(engine)
     }
 

@@ -64,7 +64,7 @@ impl<E: Engine> Engine for Failing<E> {
             0 => Some(BROKEN),
             left => Some(left - 1),
         };
-        match self.left.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) {
+        match self.left.try_update(Ordering::AcqRel, Ordering::Acquire, next) {
             Ok(0) => Err(EngineError::Io {
                 what: "commit to the failing engine".into(),
                 source: io::Error::other("a failure was asked for"),

@@ -15,7 +15,7 @@ use fjall::config::{BloomConstructionPolicy, CompressionPolicy, FilterPolicy, Fi
 use fjall::{
     AbstractTree, CompressionType, Database, Keyspace, KeyspaceCreateOptions, LsmError, PersistMode,
 };
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::{Condvar, FairMutex, Mutex, MutexGuard};
 
 use crate::damage;
 use crate::journal;
@@ -52,7 +52,7 @@ pub(crate) struct Shared {
     pub(crate) reclaiming: ReclaimLock,
     /// Held while tables are chosen and merged, so that a step of a reclaim and the compaction
     /// thread count neither on the same tables nor on the same free space.
-    pub(crate) compacting: Mutex<()>,
+    pub(crate) compacting: FairMutex<()>,
     #[cfg(test)]
     pub(crate) disk: crate::tests::Disk,
     pub(crate) poison: Poison,
@@ -463,7 +463,7 @@ pub(crate) fn open(dir: &Path, options: &Options) -> Result<Store, EngineError> 
         mark: Mutex::new(mark),
         tables_bytes: AtomicU64::new(space::occupied(&path.join(TREES))?),
         reclaiming: ReclaimLock::default(),
-        compacting: Mutex::default(),
+        compacting: FairMutex::default(),
         #[cfg(test)]
         disk: crate::tests::Disk::default(),
         poison: Poison::default(),

@@ -98,8 +98,8 @@ impl BlockSums {
     }
 }
 
-fn whole_blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, &[u8])> {
+fn whole_blocks(offset: u64, data: &[u8]) -> impl Iterator<Item = (usize, &[u8; BLOCK])> {
     let first = (offset as usize).div_ceil(BLOCK);
     let aligned = data.get(first * BLOCK - offset as usize..).unwrap_or_default();
-    (first..).zip(aligned.chunks_exact(BLOCK))
+    (first..).zip(aligned.as_chunks().0)
 }

@@ -198,23 +198,26 @@ impl Disk {
     /// Wraps `file`, which was opened from `path`.
     pub(crate) fn new(file: File, path: &Path) -> Result<(Self, Arc<DiskState>), DatabaseError> {
         let state = Arc::new(DiskState::new(WriteBack::open(path)?));
-        Ok((Disk { file: FileBackend::new(file)?, state: Arc::clone(&state) }, state))
+        Ok((Disk { file: FileBackend::new(file), state: Arc::clone(&state) }, state))
     }
 }
 
 impl StorageBackend for Disk {
-    fn len(&self) -> Result<u64, io::Error> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), io::Error> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         // A commit reads too, and its error must distinguish lost data from a failed write.
-        let as_damage = |error: io::Error| match error.raw_os_error() {
-            Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA) => io::Error::new(
-                io::ErrorKind::InvalidData,
-                format!("cannot read at byte {offset}: {error}"),
-            ),
-            _ => error,
+        let as_damage = |error: BackendError| {
+            let error = io::Error::from(error);
+            match error.raw_os_error() {
+                Some(libc::EIO | libc::EBADMSG | libc::EUCLEAN | libc::ENODATA) => io::Error::new(
+                    io::ErrorKind::InvalidData,
+                    format!("cannot read at byte {offset}: {error}"),
+                ),
+                _ => error,
+            }
         };
         self.state
             .write_buffer
@@ -223,7 +226,7 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn set_len(&self, len: u64) -> Result<(), io::Error> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.state.check_abandoned()?;
         self.state.write_buffer.flush(&self.state.write_back)?;
         self.state.sums.truncate(len);
@@ -233,7 +236,7 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn sync_data(&self) -> Result<(), io::Error> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         #[cfg(test)]
         self.state.faults.check_sync()?;
         if self.state.retired() {
@@ -247,7 +250,7 @@ impl StorageBackend for Disk {
         Ok(())
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> Result<(), io::Error> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.state.check_abandoned()?;
         self.state.check_writer()?;
         #[cfg(test)]
@@ -256,10 +259,10 @@ impl StorageBackend for Disk {
         self.state.sums.write(offset, data, write)?;
         #[cfg(test)]
         self.state.faults.note(|| faults::DiskOp::Write { offset, data: data.to_vec() });
-        self.state.release_extents(offset..offset + data.len() as u64)
+        Ok(self.state.release_extents(offset..offset + data.len() as u64)?)
     }
 
-    fn close(&self) -> Result<(), io::Error> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 
@@ -381,7 +384,7 @@ pub(crate) mod faults {
 
         pub(crate) fn check_write(&self) -> io::Result<()> {
             let next = |left: i64| (left > 0).then(|| left - 1);
-            match self.writes_left.fetch_update(Ordering::AcqRel, Ordering::Acquire, next) {
+            match self.writes_left.try_update(Ordering::AcqRel, Ordering::Acquire, next) {
                 Err(0) => Err(io::Error::from(io::ErrorKind::StorageFull)),
                 _ => Ok(()),
             }

@@ -1,7 +1,9 @@
 //! The engine's own table, which marks a file as ours and holds metadata about its content.
 
 use engine_api::{EngineError, Table};
-use redb::{ReadTransaction, TableDefinition, TableError, TableHandle, WriteTransaction};
+use redb::{
+    ReadTransaction, ReadableTable, TableDefinition, TableError, TableHandle, WriteTransaction,
+};
 
 use crate::store::DbPath;
 use crate::usage::{ReclaimStats, Usage};

@@ -16,9 +16,9 @@ use engine_shared::replace::own_like;
 use failpoint::failpoint;
 use parking_lot::{Mutex, RwLock};
 use redb::{
-    CommitError, CompactionError, Database, DatabaseError, ReadOnlyTable, ReadTransaction,
-    ReadableDatabase, ReadableTable, StorageError, TableDefinition, TableError, TransactionError,
-    WriteTransaction,
+    CommitError, CompactionError, CompactionMode, Database, DatabaseError, ReadOnlyTable,
+    ReadTransaction, ReadableDatabase, ReadableTable, StorageError, TableDefinition, TableError,
+    TransactionError, WriteTransaction,
 };
 
 use crate::disk::{Disk, DiskState, Writers};
@@ -309,7 +309,9 @@ impl Store {
     /// `Unusable` if a snapshot is open, or as [`Store::commit`].
     pub(crate) fn compact(&self) -> Result<(), EngineError> {
         let place = &self.inner.place;
-        let compact = || self.disk().as_writer(|| self.inner.database.write().compact());
+        let compact = || {
+            self.disk().as_writer(|| self.inner.database.write().compact(CompactionMode::Balanced))
+        };
         let compacted = self.disk().overwriting(compact);
         let compacted = compacted.map_err(|error| place.storage("shrink", error.into()))?;
         compacted.map_err(|error| match error {
@@ -473,7 +475,7 @@ impl Snapshot {
     ) -> Result<(), EngineError> {
         let Some(rows) = self.rows(table)? else { return Ok(()) };
         let failed = |error| self.failed(error);
-        for row in rows.range::<&[u8]>((from, Bound::Unbounded)).map_err(failed)? {
+        for row in rows.range((from, Bound::Unbounded)).map_err(failed)? {
             let (key, stored) = row.map_err(failed)?;
             if visit(key.value(), Pointer::decode(stored.value()).map(|it| it.offset)).is_break() {
                 break;
@@ -519,7 +521,7 @@ impl View for Snapshot {
         let Some(rows) = self.rows(table)?.filter(|_| !is_empty_range(from, to)) else {
             return Ok(());
         };
-        for row in rows.range::<&[u8]>((from, to)).map_err(|error| self.failed(error))? {
+        for row in rows.range((from, to)).map_err(|error| self.failed(error))? {
             let (key, stored) = row.map_err(|error| self.failed(error))?;
             if visit(key.value(), &self.value(table, key.value(), stored.value())?).is_break() {
                 break;

@@ -136,7 +136,7 @@ impl<'w, 'b> Writer<'w, 'b> {
         let (mut change, mut pointers) = (*self.change, Vec::new());
         let mut kept = Vec::new();
         let mut room = REPACK_SLACK_PAGES * PAGE as usize;
-        for row in self.rows.range::<&[u8]>(range.clone()).map_err(&failed)? {
+        for row in self.rows.range(range.clone()).map_err(&failed)? {
             let (key, stored) = row.map_err(&failed)?;
             let (key, stored) = (key.value(), stored.value());
             if keys.binary_search(&key).is_err() {
@@ -159,7 +159,7 @@ impl<'w, 'b> Writer<'w, 'b> {
                 change.remove(Row::inline(key, stored.len() as u64));
             }
         }
-        self.rows.retain_in::<&[u8], _>(range, |_, _| false).map_err(&failed)?;
+        self.rows.retain_in(range, |_, _| false).map_err(&failed)?;
         let mut cursor = self.rows.lower_bound_mut(Bound::Included(keys[0])).map_err(&failed)?;
         for (row, key_bytes) in &kept {
             let (key, stored) = row.split_at(*key_bytes);

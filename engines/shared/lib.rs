@@ -39,8 +39,9 @@ pub mod shrink;
 pub mod sigbus;
 pub mod write_back;
 
-use parking_lot::Mutex;
+use parking_lot::FairMutex;
 
 /// Serializes background jobs that scan a whole engine: on a two-core machine, two at once would
 /// leave no CPU for requests. Hold it for a few milliseconds at a time, and never across a sync.
-pub static ONE_AT_A_TIME: Mutex<()> = Mutex::new(());
+/// It is fair, because each job takes it again at once.
+pub static ONE_AT_A_TIME: FairMutex<()> = FairMutex::new(());

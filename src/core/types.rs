@@ -46,23 +46,28 @@ macro_rules! number {
 
 number!(
     /// A position in the raft log. The first entry is 1, and 0 is the position before it.
-    Index(u64), "{}"
+    Index(u64),
+    "{}"
 );
 number!(
     /// A raft term.
-    Term(u64), "{}"
+    Term(u64),
+    "{}"
 );
 number!(
     /// A lease; 0 means no lease, and negative IDs are valid.
-    LeaseId(i64), "{:x}"
+    LeaseId(i64),
+    "{:x}"
 );
 number!(
     /// A member of the cluster, written in lower-case hex.
-    MemberId(u64), "{:x}"
+    MemberId(u64),
+    "{:x}"
 );
 number!(
     /// A cluster, written in lower-case hex.
-    ClusterId(u64), "{:x}"
+    ClusterId(u64),
+    "{:x}"
 );
 
 /// Milliseconds since the process started: the only clock that core is given.

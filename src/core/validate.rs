@@ -107,7 +107,7 @@ pub fn txn(request: &pb::TxnRequest, ops_max: usize) -> Result<(), CheckError> {
 /// Whether the operations only read and put, and put no key twice. Most lists are like this, and
 /// need no sets of keys.
 fn puts_differ(ops: &[pb::RequestOp]) -> bool {
-    let mut keys = SmallVec::<[&[u8]; 16]>::new();
+    let mut keys = SmallVec::<&[u8], 16>::new();
     for op in ops {
         match &op.request {
             Some(Op::RequestPut(put)) => keys.push(&put.key),

@@ -131,7 +131,7 @@ impl Export for Canned {
     ) -> Pin<Box<dyn Future<Output = Result<ExportedSnapshot, ExportError>> + std::marker::Send>>
     {
         let size = self.0.len();
-        let file = Some(self.0.clone().into()).filter(|_| self.0 != DAMAGED_ON_DISK);
+        let file = (self.0 != DAMAGED_ON_DISK).then(|| self.0.clone().into());
         // A real database comes as from etcd 3.8, without data.
         let is_real = bbolt::Reader::open(&self.0[..]).is_ok();
         let snapshot =

@@ -1,6 +1,6 @@
 //! Tests that files of each format version can be used.
 
-use redb::{ReadableDatabase, ReadableTableMetadata};
+use redb::{ReadableDatabase, ReadableTable, ReadableTableMetadata};
 
 use super::long_values::{delete, get, put};
 use super::*;

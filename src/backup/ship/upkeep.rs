@@ -139,7 +139,7 @@ impl Shipper {
                 }
             }
             let is_owed = upkeep.snapshot_at > now || upkeep.damaged.len() > upkeep.bypassed;
-            let retry = Some(upkeep.snapshot_at).filter(|_| is_owed);
+            let retry = is_owed.then_some(upkeep.snapshot_at);
             let next =
                 retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at).min(upkeep.checks.due);
             timeout_at(next.min(upkeep.rivals_at), changed.changed()).await.ok();

@@ -102,7 +102,8 @@ struct Failures {
 /// The error of a failed call, with its endpoint.
 #[derive(Debug)]
 pub struct ClientError {
-    pub endpoint: Endpoint,
+    /// Boxed, because each call returns this type.
+    pub endpoint: Box<Endpoint>,
     pub error: CallError,
 }
 
@@ -310,7 +311,7 @@ impl RetryState<'_> {
             }
             _ => {
                 self.is_done = true;
-                Some(ClientError { endpoint: server.endpoint.clone(), error })
+                Some(ClientError { endpoint: Box::new(server.endpoint.clone()), error })
             }
         }
     }
@@ -414,8 +415,10 @@ impl Client {
         request: &Q,
     ) -> Result<R, ClientError> {
         let (reply, server) = self.ask(method.into(), encoded(request)).await?;
-        decoded(reply)
-            .map_err(|error| ClientError { endpoint: server.endpoint.clone(), error: error.into() })
+        decoded(reply).map_err(|error| ClientError {
+            endpoint: Box::new(server.endpoint.clone()),
+            error: error.into(),
+        })
     }
 
     /// Opens a stream to a reachable server. The stream fails if its connection is lost.

@@ -25,7 +25,7 @@ async fn ending(end: &'static [u8]) -> Server {
             assert!(socket.read_buf(&mut read).await.unwrap() > 0, "the client has gone");
         }
         socket.write_all(end).await.unwrap();
-        let _open = Some(socket).filter(|_| !end.is_empty());
+        let _open = (!end.is_empty()).then_some(socket);
         let later = Server::on(listener, None, Arc::new(|_| message(&pb::PutResponse::default())));
         later.task.await.unwrap();
     });

@@ -44,7 +44,7 @@ pub struct Operation<'a> {
     pub bytes: u64,
 }
 
-pub type Operations<'a> = SmallVec<[Operation<'a>; 4]>;
+pub type Operations<'a> = SmallVec<Operation<'a>, 4>;
 
 impl<'a> Operation<'a> {
     pub fn read(key: &'a [u8], range_end: &'a [u8]) -> Self {
@@ -135,9 +135,9 @@ impl Rule {
         &self,
         client: Client<'a>,
         operations: &[Operation<'a>],
-    ) -> SmallVec<[Charge<'a>; 1]> {
+    ) -> SmallVec<Charge<'a>, 1> {
         let named = operations.iter().filter_map(|op| Some((self.name_of(client, op.key)?, op)));
-        let mut named: SmallVec<[_; 4]> = named.collect();
+        let mut named: SmallVec<_, 4> = named.collect();
         named.sort_by(|a, b| a.0.cmp(&b.0));
         let charge = |same: &[(Cow<'a, [u8]>, &Operation<'a>)]| {
             let action = same.iter().map(|(_, op)| op.action).max()?;

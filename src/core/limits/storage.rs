@@ -85,7 +85,7 @@ impl Scope {
     }
 
     /// Returns how much `puts` add to each name. Their keys must be distinct.
-    pub fn growth<'a>(&self, puts: &[Put<'a>]) -> SmallVec<[Growth<'a>; 1]> {
+    pub fn growth<'a>(&self, puts: &[Put<'a>]) -> SmallVec<Growth<'a>, 1> {
         let of_put = |put: &Put<'a>| {
             let freed = put.old_bytes.filter(|_| self.measure != Measure::History);
             let amount = self.amount(Some(put.bytes)).saturating_sub(self.amount(freed));
@@ -93,7 +93,7 @@ impl Scope {
                 Growth { name: self.name_of(put.key)?, amount, creates: put.old_bytes.is_none() };
             (amount > 0).then_some(growth)
         };
-        let mut all: SmallVec<[Growth<'a>; 1]> = puts.iter().filter_map(of_put).collect();
+        let mut all: SmallVec<Growth<'a>, 1> = puts.iter().filter_map(of_put).collect();
         all.sort_by_key(|growth| growth.name);
         all.dedup_by(|next, first| {
             let is_same = next.name == first.name;

@@ -58,7 +58,7 @@ pub struct QuerySummary {
     pub revision: i64,
     /// Whether all compares held.
     pub succeeded: bool,
-    pub ranges: SmallVec<[RangeSummary; 1]>,
+    pub ranges: SmallVec<RangeSummary, 1>,
 }
 
 impl QuerySummary {

@@ -16,7 +16,7 @@ const SEPARATOR: u8 = 0;
 const ESCAPE: u8 = 1;
 
 /// A buffer for building a path. Most paths need no allocation.
-pub(super) type Parts = SmallVec<[u8; 128]>;
+pub(super) type Parts = SmallVec<u8, 128>;
 
 /// The path of a node from the root of the store, such as `/1/a/b`, without `.`, `..` and empty
 /// parts.
@@ -58,7 +58,7 @@ impl Path {
 
     /// The node `name` in this directory. `name` is one part.
     pub fn join(&self, name: &str) -> Self {
-        let mut parts = Parts::from_slice(self.parts());
+        let mut parts = Parts::from(self.parts());
         push(&mut parts, name.as_bytes());
         Path::from_parts(&parts)
     }
@@ -196,7 +196,7 @@ pub(super) fn without_namespace(parts: &[u8]) -> &[u8] {
 }
 
 fn below(directory: &[u8], text: &[u8]) -> Parts {
-    let mut parts = Parts::from_slice(directory);
+    let mut parts = Parts::from(directory);
     for part in text.split(|byte| *byte == b'/') {
         match part {
             b"" | b"." => {}
@@ -214,7 +214,7 @@ fn below(directory: &[u8], text: &[u8]) -> Parts {
 pub(super) fn push(parts: &mut Parts, name: &[u8]) {
     parts.push(SEPARATOR);
     if name.iter().all(|byte| *byte > ESCAPE) {
-        return parts.extend_from_slice(name);
+        return parts.extend_from_slice_copy(name);
     }
     for &byte in name {
         match byte {
@@ -238,7 +238,7 @@ fn name(parts: &[u8]) -> &[u8] {
 /// Returns a bound that sorts after a directory's entire subtree, and before all paths that follow.
 /// No node has it as its path.
 pub(super) fn end_of(directory: &[u8]) -> Path {
-    let mut parts = Parts::from_slice(directory);
+    let mut parts = Parts::from(directory);
     parts.push(SEPARATOR + 1);
     Path::from_parts(&parts)
 }

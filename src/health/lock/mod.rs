@@ -56,7 +56,9 @@ impl Keys {
         let reply = client.call(methods::RANGE, &all).await?;
         reply.kvs.iter().map(|pair| pair.parse()).collect::<Result<_, _>>().map_err(|_| {
             ClientError {
-                endpoint: client.endpoints().next().expect("a client has an endpoint").clone(),
+                endpoint: Box::new(
+                    client.endpoints().next().expect("a client has an endpoint").clone(),
+                ),
                 error: Malformed("a key-value pair cannot be decoded").into(),
             }
         })

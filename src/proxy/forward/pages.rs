@@ -126,6 +126,7 @@ impl Inner {
 
     /// Forwards a request, or returns the error response for the client. The request is retried on
     /// the next member if it was not executed, or if it is a read that the member could not serve.
+    #[expect(clippy::result_large_err, reason = "the error is no larger than the success")]
     async fn try_forward(
         &self,
         request: Request<RequestBody>,

@@ -78,7 +78,7 @@ impl Options {
         let connection_limit = ConnectionLimit::new(allow_many_files(), 2, 0);
         let gateway = Gateway::new(records, or_default(self.retry_delay, Duration::from_secs(300)));
         ready();
-        Ok(gateway.serve(listener, threads, connection_limit).await)
+        gateway.serve(listener, threads, connection_limit).await
     }
 
     /// Finds the servers, and binds the address.

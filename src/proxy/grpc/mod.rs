@@ -134,7 +134,7 @@ impl Options {
         }
         tracing::info!(address = self.listen_addr, "started gRPC proxy");
         ready();
-        Ok(server::serve(listener, threads, server_options, connection_limit, proxy).await)
+        server::serve(listener, threads, server_options, connection_limit, proxy).await
     }
 
     async fn endpoints(&self) -> Result<Vec<Endpoint>, GrpcProxyError> {

@@ -51,11 +51,11 @@ pub(super) fn open(settings: &Audit) -> io::Result<Box<dyn Output>> {
 
 /// Returns whether the file ends in a partial line, as a crash or a full disk may leave.
 fn ends_within_a_line(path: &Path) -> io::Result<bool> {
-    let (file, mut last) = (File::open(path)?, [b'\n']);
+    let (file, mut last) = (File::open(path)?, *b"\n");
     if let Some(at) = file.metadata()?.len().checked_sub(1) {
         file.read_exact_at(&mut last, at)?;
     }
-    Ok(last != [b'\n'])
+    Ok(last != *b"\n")
 }
 
 struct Stream(File);

@@ -143,7 +143,7 @@ fn settings(discovery: &Discovery) -> v3::Settings {
         }),
         ..Options::default()
     };
-    if let Ok(token) = discovery.auth_token.parse::<HeaderValue>()
+    if let Ok(token) = HeaderValue::from_bytes(discovery.auth_token.as_bytes())
         && !discovery.auth_token.is_empty()
     {
         options.headers.insert("token", token);

@@ -40,7 +40,7 @@ pub struct LimitActors {
     pub counter: Addr<PrefixCounter>,
 }
 
-type Puts<'a> = SmallVec<[Put<'a>; 1]>;
+type Puts<'a> = SmallVec<Put<'a>, 1>;
 
 impl Member {
     /// Sets the limit actors. Call this once, before any listener accepts connections.

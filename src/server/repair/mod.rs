@@ -192,6 +192,7 @@ impl Repair {
     ///
     /// # Errors
     /// Returns a [`RepairError`], which includes instructions for the operator.
+    #[expect(clippy::result_large_err, reason = "a refusal comes once, and ends the process")]
     pub async fn run(&self) -> Result<Outcome, RepairError> {
         let mut finding = self.finding.clone();
         report(&finding);

@@ -26,7 +26,7 @@ struct Halting(AtomicUsize);
 
 impl Halting {
     fn spend_step(&self) -> io::Result<()> {
-        let left = self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+        let left = self.0.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
         left.map(|_| ()).map_err(|_| io::Error::other("the power has failed"))
     }
 }

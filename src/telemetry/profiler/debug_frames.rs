@@ -6,10 +6,10 @@ use std::ops::Range;
 use std::path::Path;
 
 use addr2line::gimli::{BaseAddresses, CieOrFde, DebugFrame, NativeEndian, UnwindSection};
-use framehop::{ExplicitModuleSectionInfo, MayAllocateDuringUnwind, Unwinder, UnwinderNative};
+use framehop::{ExplicitModuleSectionInfo, UnwinderNative};
 use object::{Object, ObjectSection, ReadCache};
 
-pub type DebugUnwinder = UnwinderNative<Vec<u8>, MayAllocateDuringUnwind>;
+pub type DebugUnwinder = UnwinderNative<Vec<u8>>;
 
 /// The `.debug_frame` of one loaded file.
 pub struct DebugFrames {

@@ -10,8 +10,7 @@ use std::path::PathBuf;
 
 use addr2line::Loader;
 use framehop::{
-    CacheNative, ExplicitModuleSectionInfo, FrameAddress, MayAllocateDuringUnwind,
-    UnwindRegsNative, Unwinder, UnwinderNative,
+    CacheNative, ExplicitModuleSectionInfo, FrameAddress, UnwindRegsNative, UnwinderNative,
 };
 
 use super::debug_frames::DebugFrames;
@@ -52,9 +51,9 @@ type Bytes = &'static [u8];
 /// Unwinds and symbolises stacks, using all modules loaded in this process.
 pub struct Stacks {
     modules: Vec<Module>,
-    unwinder: UnwinderNative<Bytes, MayAllocateDuringUnwind>,
+    unwinder: UnwinderNative<Bytes>,
     debug_frames: Option<DebugFrames>,
-    cache: CacheNative<MayAllocateDuringUnwind>,
+    cache: CacheNative,
 }
 
 impl Stacks {
@@ -104,7 +103,7 @@ impl Stacks {
                 None => self.unwinder.unwind_frame(frame, &mut registers, cache, &mut read),
             };
             // An error means that the copied stack has ended, or that the code has no unwind table.
-            next = caller.ok().flatten().and_then(FrameAddress::from_return_address);
+            next = caller.ok().flatten();
         }
         addresses
     }

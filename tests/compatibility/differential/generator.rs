@@ -389,7 +389,7 @@ impl Generator {
             5 | 6 => Op::RequestDeleteRange(self.delete(world)),
             _ => Op::RequestTxn(self.txn(world, depth + 1)),
         };
-        pb::RequestOp { request: Some(request).filter(|_| !self.one_in(200)) }
+        pb::RequestOp { request: (!self.one_in(200)).then_some(request) }
     }
 
     fn leases(&mut self, world: &World) -> Act {
@@ -490,7 +490,7 @@ impl Generator {
             1 => Call::RoleDelete(pb::AuthRoleDeleteRequest { role }),
             8 => {
                 let perm = Permission { perm_type: self.below(3) as i32, key, range_end };
-                let perm = Some(perm).filter(|_| !self.one_in(30));
+                let perm = (!self.one_in(30)).then_some(perm);
                 Call::RoleGrantPermission(pb::AuthRoleGrantPermissionRequest { name: role, perm })
             },
             3 => Call::RoleRevokePermission(pb::AuthRoleRevokePermissionRequest {

@@ -35,7 +35,7 @@ async fn request(api: &ApiServer, name: &str, value: Option<u64>) -> Result<(), 
 
 async fn make_calls(api: Rc<ApiServer>, journal: Journal) {
     let mut calls = JoinSet::new();
-    for number in 0_u64.. {
+    for number in 0..u64::MAX {
         let api = api.clone();
         let journal = journal.clone();
         let value = number.is_multiple_of(2).then_some(number);

@@ -21,7 +21,7 @@ impl Markers {
         let list = acknowledged.clone();
         let mut writer = JoinSet::new();
         writer.spawn_local(async move {
-            for number in 0.. {
+            for number in 0..u64::MAX {
                 if write(number).await {
                     list.borrow_mut().push(number);
                 }

@@ -195,7 +195,7 @@ async fn ask(port: u16, request: &str, body: &str) -> Result<Value, String> {
 
 async fn check_health(port: u16, journal: Journal) {
     let mut calls = JoinSet::new();
-    for number in 0.. {
+    for number in 0..u64::MAX {
         let journal = journal.clone();
         let check = async move { ask(port, "GET /primary", "").await.map(drop) };
         calls.spawn_local(async move { journal.call(number, check).await });

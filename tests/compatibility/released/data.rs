@@ -5,6 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use quorate_core::bbolt::hex;
 use serde_json::Value;
 use sha2::{Digest, Sha256};
 
@@ -57,7 +58,7 @@ fn digest(pairs: &[Value]) -> String {
         format!("{{{}}}", fields.join(", "))
     };
     let pairs = Vec::from_iter(pairs.iter().map(text));
-    format!("{:x}", Sha256::digest(format!("[{}]", pairs.join(", "))))
+    hex(&Sha256::digest(format!("[{}]", pairs.join(", "))))
 }
 
 /// What the member says about its keys, history, leases, users and members.
@@ -83,7 +84,7 @@ fn answers(member: &Setup) -> String {
 }
 
 fn keys_digest(member: &Setup) -> String {
-    format!("{:x}\n", Sha256::digest(ctl(member, &[ROOT, "get", "", "--prefix"])))
+    hex(&Sha256::digest(ctl(member, &[ROOT, "get", "", "--prefix"]))) + "\n"
 }
 
 /// The archives of this name, each with the answers that belong to it. The changelog says which

@@ -390,7 +390,7 @@ fn a_failed_checksum_is_repaired_without_an_alarm_and_the_copy_is_checked() {
 
 /// Puts, deletes and compacts until the task is dropped.
 pub async fn busy(client: Client, writer: usize) {
-    for n in 0_usize.. {
+    for n in 0..usize::MAX {
         let key = format!("k{}", n * (writer + 1) % 40);
         let done = if n % 7 == writer {
             let request = pb::DeleteRangeRequest { key: key.into(), ..Default::default() };

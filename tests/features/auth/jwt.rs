@@ -88,7 +88,7 @@ impl Keys {
             "RS" | "PS" => EncodingKey::from_rsa_pem(&pem).unwrap(),
             "ES" => EncodingKey::from_ec_pem(&pem).unwrap(),
             "Ed" => EncodingKey::from_ed_pem(&pem).unwrap(),
-            _ => EncodingKey::from_secret(&pem),
+            _ => EncodingKey::from_secret(&pem).unwrap(),
         };
         let algorithm: Algorithm = method.parse().unwrap();
         jsonwebtoken::encode(&Header::new(algorithm), claims, &key).unwrap()
@@ -247,7 +247,7 @@ async fn what_others_sign() {
             if !keys.symmetric {
                 // The public key is known to all: it must not pass for a secret.
                 let public = std::fs::read(keys.public()).unwrap();
-                let key = EncodingKey::from_secret(&public);
+                let key = EncodingKey::from_secret(&public).unwrap();
                 let confused = jsonwebtoken::encode(&Header::new(Algorithm::HS256), &claims, &key);
                 bad.push(("signed with the public key", confused.unwrap()));
             }

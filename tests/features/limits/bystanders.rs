@@ -128,7 +128,7 @@ impl Client {
 
     /// Reads, writes and opens watches under `/bad/`, whatever the answers are.
     async fn flood(&self) {
-        for round in 0.. {
+        for round in 0..u64::MAX {
             let key = format!("/bad/{}", round % 50);
             let read = async |session: Session| session.get(&key).await;
             let watch = async |session| open(&session, watch_of("/bad/"), false).await.map(drop);

@@ -169,7 +169,7 @@ fn blob(image: &Path, descriptor: &Value) -> Vec<u8> {
 }
 
 fn hash(content: &[u8]) -> String {
-    format!("sha256:{:x}", Sha256::digest(content))
+    format!("sha256:{}", quorate_core::bbolt::hex(&Sha256::digest(content)))
 }
 
 fn json(bytes: &[u8]) -> Value {

@@ -73,7 +73,7 @@ pub struct KeyOperation<'a> {
 }
 
 /// All operations of a request. The list for a put needs no allocation.
-pub type KeyOperations<'a> = SmallVec<[KeyOperation<'a>; 3]>;
+pub type KeyOperations<'a> = SmallVec<KeyOperation<'a>, 3>;
 
 /// The permission that a request needs.
 #[derive(Clone, PartialEq, Debug)]

@@ -36,7 +36,7 @@ const DELTA_CHANGES_MAX: usize = 16;
 const FETCH_FROM: usize = 8;
 
 /// A buffer for encoding a record.
-type Record = smallvec::SmallVec<[u8; 48]>;
+type Record = smallvec::SmallVec<u8, 48>;
 
 /// The content of a record.
 enum RecordContent {
@@ -76,7 +76,7 @@ impl RecordContent {
             RecordContent::Listed(place) => {
                 let place = u16::try_from(place).expect("a leaf has few histories");
                 record.push(0);
-                record.extend_from_slice(&place.to_le_bytes());
+                record.extend_from_slice_copy(&place.to_le_bytes());
             }
             RecordContent::Single(SingleRevision { modified, created, version }) => {
                 let is_first = created == modified.main && version == 1;
@@ -87,7 +87,7 @@ impl RecordContent {
                     let mut free = &mut buffer[..];
                     encode_varint(*number as u64, &mut free);
                     let length = 10 - free.len();
-                    record.extend_from_slice(&buffer[..length]);
+                    record.extend_from_slice_copy(&buffer[..length]);
                 }
             }
         }
@@ -110,7 +110,7 @@ impl Clone for Leaf {
         let (deltas, parts) = (self.deltas.newest(), self.block.parts());
         let mut histories = Vec::with_capacity(self.histories.len() + deltas.len());
         histories.extend_from_slice(&self.histories);
-        let mut records = smallvec::SmallVec::<[_; DELTAS_MAX]>::new();
+        let mut records = smallvec::SmallVec::<_, DELTAS_MAX>::new();
         for (at, history) in deltas {
             match RecordContent::of(parts.entry(*at).1) {
                 RecordContent::Listed(place) => histories[place] = history.clone(),
@@ -379,7 +379,7 @@ impl Leaf {
     /// Concatenates ranges of entries from other leaves, which must have no deltas.
     pub(super) fn joined(from: &[(&Leaf, Range<usize>)]) -> Leaf {
         assert!(from.iter().all(|(leaf, _)| !leaf.has_deltas()), "amendments would be lost");
-        let parts: smallvec::SmallVec<[(Parts<'_>, Range<usize>); 2]> =
+        let parts: smallvec::SmallVec<(Parts<'_>, Range<usize>), 2> =
             from.iter().map(|(leaf, range)| (leaf.block.parts(), range.clone())).collect();
         let mut summary = Summary::default();
         for (leaf, range) in from {

@@ -35,8 +35,8 @@ impl LeafDeltas {
     }
 
     /// The newest delta of each entry, in entry order.
-    pub(super) fn newest(&self) -> smallvec::SmallVec<[&LeafDelta; DELTAS_MAX]> {
-        let mut newest = smallvec::SmallVec::<[&LeafDelta; DELTAS_MAX]>::new();
+    pub(super) fn newest(&self) -> smallvec::SmallVec<&LeafDelta, DELTAS_MAX> {
+        let mut newest = smallvec::SmallVec::<&LeafDelta, DELTAS_MAX>::new();
         for delta in self.iter() {
             match newest.binary_search_by_key(&delta.0, |(at, _)| *at) {
                 Ok(older) => newest[older] = delta,

@@ -106,7 +106,8 @@ impl Probations {
     /// may have restarted. Ignores any other `data`.
     pub fn merge(&mut self, data: &[u8], voters: &[u64]) {
         let records = data.strip_prefix(TAG).filter(|it| it.len().is_multiple_of(RECORD_BYTES));
-        for mut bytes in records.unwrap_or_default().chunks_exact(RECORD_BYTES) {
+        for record in records.unwrap_or_default().as_chunks::<RECORD_BYTES>().0 {
+            let mut bytes = &record[..];
             let id = bytes.get_u64();
             let losses = bytes.get_u8().min(LOSSES_MAX);
             let healthy_ms = bytes.get_u64().min(FORGOTTEN_AFTER_MS);

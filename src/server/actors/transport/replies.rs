@@ -72,7 +72,7 @@ impl Waiter {
 
 /// Replies, grouped by the transport actor that delivers them.
 #[derive(Default)]
-pub struct ReplyBatch(SmallVec<[(Arc<Addr<Transport>>, Replies); 2]>);
+pub struct ReplyBatch(SmallVec<(Arc<Addr<Transport>>, Replies), 2>);
 
 impl ReplyBatch {
     /// Adds a reply to the batch, or sends it immediately if `waiter` has no transport actor.

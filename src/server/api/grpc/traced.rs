@@ -58,10 +58,9 @@ pub fn request(method: Method, request: &dyn Any) -> Option<Request> {
         ("compact", vec![physical, KeyValue::new("rev", compaction.revision)])
     } else if let Some(grant) = request.downcast_ref::<pb::LeaseGrantRequest>() {
         ("lease_grant", vec![KeyValue::new("id", grant.id), KeyValue::new("ttl", grant.ttl)])
-    } else if let Some(revoke) = request.downcast_ref::<pb::LeaseRevokeRequest>() {
-        ("lease_revoke", vec![KeyValue::new("id", revoke.id)])
     } else {
-        return None;
+        let revoke = request.downcast_ref::<pb::LeaseRevokeRequest>()?;
+        ("lease_revoke", vec![KeyValue::new("id", revoke.id)])
     };
     Some(Request { name, attributes })
 }

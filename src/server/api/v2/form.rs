@@ -10,7 +10,7 @@ type Text<'a> = Cow<'a, [u8]>;
 
 /// The names and values of a form and a query. They are bytes, because a value need not be UTF-8.
 #[derive(Default, Debug)]
-pub struct Form<'a>(SmallVec<[(Text<'a>, Text<'a>); 2]>);
+pub struct Form<'a>(SmallVec<(Text<'a>, Text<'a>), 2>);
 
 impl<'a> Form<'a> {
     /// Parses a form body and a query. Values in the body take precedence.

@@ -165,12 +165,10 @@ impl<'a> File<'a> {
     fn pem<T, E: ToString>(&self, take: impl Fn(&[u8]) -> Result<T, E>) -> Result<T, KeyError> {
         let mut why = "it holds no PEM block".to_string();
         for block in Pem::iter_from_buffer(&self.bytes) {
-            match block.map_err(|error| self.unfit(error)) {
-                Ok(block) => match take(&block.contents) {
-                    Ok(key) => return Ok(key),
-                    Err(error) => why = error.to_string(),
-                },
-                Err(error) => return Err(error),
+            let block = block.map_err(|error| self.unfit(error))?;
+            match take(&block.contents) {
+                Ok(key) => return Ok(key),
+                Err(error) => why = error.to_string(),
             }
         }
         Err(self.unfit(why))

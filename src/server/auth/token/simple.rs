@@ -106,7 +106,7 @@ impl SimpleTokens {
     /// Renews a token's TTL. Returns false if the token has expired.
     pub fn renew(&self, stored: &TokenEntry, now: Uptime) -> bool {
         let ends = now.0 + self.ttl_ms;
-        let renewed = stored.ends.fetch_update(Ordering::AcqRel, Ordering::Acquire, |was| {
+        let renewed = stored.ends.try_update(Ordering::AcqRel, Ordering::Acquire, |was| {
             // Of all uses within a millisecond, only the first writes.
             (was > now.0 && was < ends).then_some(ends)
         });

@@ -112,7 +112,7 @@ impl Policy {
         }
         self.check_blocks(client, operations)?;
         let mut permitted = None;
-        let mut accepted = SmallVec::<[_; 2]>::new();
+        let mut accepted = SmallVec::<_, 2>::new();
         for active in &self.rates {
             let rule = &active.rule;
             for charge in rule.charges(client, operations) {

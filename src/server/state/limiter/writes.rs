@@ -28,7 +28,7 @@ struct Reserved {
 
 /// The quota that a write reserves until it is applied or has failed.
 #[derive(Default)]
-pub struct StorageReservation(SmallVec<[Reserved; 1]>);
+pub struct StorageReservation(SmallVec<Reserved, 1>);
 
 impl StorageReservation {
     fn add(&mut self, limit: &StorageLimit, Growth { name, amount, .. }: Growth<'_>) {

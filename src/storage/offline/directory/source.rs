@@ -69,7 +69,7 @@ impl Source {
             let Some(home) = engine.home(&dir) else { continue };
             // If a crash interrupted a snapshot install, the old engine is in the `.replaced`
             // directory.
-            let beside = Some(home.replaced()).filter(|_| home.file.is_none());
+            let beside = home.file.is_none().then(|| home.replaced());
             for path in [Some(home.path()), beside].into_iter().flatten() {
                 if path.try_exists().map_err(FileError::at("examine", &path))? {
                     found.push((*engine, path));

@@ -165,8 +165,8 @@ fn metrics_tell_when_certificates_end_and_when_they_are_replaced() {
             })
             .await;
             cluster.net.heal();
-            for node in 0..3 {
-                let peer_port = cluster.members[node].peer_port;
+            for (node, member) in cluster.members.iter().enumerate() {
+                let peer_port = member.peer_port;
                 wait_for("the new certificate's end", || async {
                     let (status, page) = fetch(&deck, &deck.member, peer_port, "/version");
                     assert_eq!(status, 200, "{page}");
