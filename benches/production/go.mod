@@ -1,9 +1,11 @@
+// The libraries that etcd also uses stay at the versions that its client is released with. Its users get those,
+// and the build shares compiled packages with scripts/peers.
 module production
 
-go 1.26.0
+go 1.27.0
 
 require (
-	github.com/klauspost/compress v1.20.5
+	github.com/klauspost/compress v1.21.1
 	go.etcd.io/etcd/api/v3 v3.7.5
 	go.etcd.io/etcd/client/pkg/v3 v3.7.5
 	go.etcd.io/etcd/client/v3 v3.7.5

@@ -78,7 +78,7 @@ func (r *run) newControlPlane() *controlPlane {
 	p := &controlPlane{run: r, deck: newDeck(), mix: newMix(), writes: named("write"), gets: named("get"), other: named("other"),
 		compactions: named("compaction"), health: r.connectAll("health check"), compactors: r.connectAll("compactor")}
 	for i := range kinds {
-		s := &store{population: population{kind: &kinds[i]}, clients: r.connectAll(kinds[i].name)}
+		s := &store{kind: &kinds[i], clients: r.connectAll(kinds[i].name)}
 		revisions, _ := r.populate(s.clients[0], s.kind, s.kind.population(r.settings["nodes"], r.settings["pods"]))
 		for id, revision := range revisions {
 			s.resting = append(s.resting, burst{id: id, version: s.version, revision: revision})

@@ -16,10 +16,12 @@ import (
 	"github.com/compose-spec/compose-go/v2/cli"
 	"github.com/grafana/grafana-foundation-sdk/go/cog/plugins"
 	"github.com/grafana/grafana-foundation-sdk/go/dashboard"
-	"helm.sh/helm/v3/pkg/chart/loader"
-	"helm.sh/helm/v3/pkg/chartutil"
-	"helm.sh/helm/v3/pkg/engine"
-	"helm.sh/helm/v3/pkg/strvals"
+	"helm.sh/helm/v4/pkg/chart/common"
+	commonutil "helm.sh/helm/v4/pkg/chart/common/util"
+	"helm.sh/helm/v4/pkg/chart/v2/loader"
+	chartutil "helm.sh/helm/v4/pkg/chart/v2/util"
+	"helm.sh/helm/v4/pkg/engine"
+	"helm.sh/helm/v4/pkg/strvals"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
@@ -146,11 +148,11 @@ func render(dir, release string, set []string) (string, error) {
 			return "", err
 		}
 	}
-	if err := chartutil.ProcessDependenciesWithMerge(loaded, values); err != nil {
+	if err := chartutil.ProcessDependencies(loaded, values); err != nil {
 		return "", err
 	}
-	options := chartutil.ReleaseOptions{Name: release, Namespace: "default", IsInstall: true}
-	all, err := chartutil.ToRenderValues(loaded, values, options, chartutil.DefaultCapabilities)
+	options := common.ReleaseOptions{Name: release, Namespace: "default", IsInstall: true}
+	all, err := commonutil.ToRenderValues(loaded, values, options, common.DefaultCapabilities)
 	if err != nil {
 		return "", err
 	}
@@ -175,7 +177,7 @@ func render(dir, release string, set []string) (string, error) {
 // Reads all objects of a file, and counts them.
 func objects(text string) (int, error) {
 	count := 0
-	for _, one := range strings.Split(text, "\n---\n") {
+	for one := range strings.SplitSeq(text, "\n---\n") {
 		if strings.TrimSpace(one) == "" {
 			continue
 		}

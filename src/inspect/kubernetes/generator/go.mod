@@ -1,6 +1,7 @@
+// These versions wrote ../schema.json and ../samples.json. Raise them only together with those files.
 module kubernetes
 
-go 1.26.0
+go 1.27.0
 
 require (
 	k8s.io/api v0.37.2

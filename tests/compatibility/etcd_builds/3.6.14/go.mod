@@ -1,3 +1,4 @@
+// These versions build this release of etcd. A later go line would change the defaults of its runtime.
 module peers
 
 go 1.26

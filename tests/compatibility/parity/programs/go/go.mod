@@ -1,6 +1,8 @@
+// The libraries that etcd also uses stay at the versions that its client is released with. Its users get those,
+// and the build shares compiled packages with scripts/peers.
 module parity
 
-go 1.26.0
+go 1.27.0
 
 require (
 	go.etcd.io/etcd/client/v3 v3.7.5
