@@ -139,7 +139,7 @@ class Client:
             await asyncio.sleep(min(0.2 * 2**attempt, 2) * random.uniform(0.75, 1.25))
         raise Failure(f"{request.method} {request.path} has failed: {response}")
 
-    async def watch(self, request: Request) -> AsyncGenerator[Json, None]:
+    async def watch(self, request: Request) -> AsyncGenerator[Json]:
         """Yields the lines of a stream, until it ends or breaks."""
         connection, rest = None, b""
         try:

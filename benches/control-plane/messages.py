@@ -38,7 +38,7 @@ class Message:
     def first(self, field: int) -> bytes:
         return self.parts[field][0] if self.parts[field] else b""
 
-    def child(self, field: int) -> "Message":
+    def child(self, field: int) -> Message:
         return Message(self.first(field))
 
     def options(self, names: dict[int, str]) -> list[str]:

@@ -37,22 +37,22 @@ class Calls:
     failed: int = 0
 
     @staticmethod
-    def parse(text: str) -> "Calls":
+    def parse(text: str) -> Calls:
         buckets: Counter[float] = Counter()
         for labels, count in samples(text, "etcd_request_duration_seconds_bucket"):
             buckets[float(re.findall(r'\ble="(.*?)"', labels)[0])] += int(count)
         seconds = value(text, "etcd_request_duration_seconds_sum")
         return Calls(dict(buckets), seconds, int(total(text, "etcd_request_errors_total")))
 
-    def combine(self, other: "Calls", sign: int) -> "Calls":
+    def combine(self, other: Calls, sign: int) -> Calls:
         bounds = sorted(self.buckets.keys() | other.buckets.keys())
         buckets = {bound: self.buckets.get(bound, 0) + sign * other.buckets.get(bound, 0) for bound in bounds}
         return Calls(buckets, self.seconds + sign * other.seconds, self.failed + sign * other.failed)
 
-    def __add__(self, other: "Calls") -> "Calls":
+    def __add__(self, other: Calls) -> Calls:
         return self.combine(other, 1)
 
-    def __sub__(self, other: "Calls") -> "Calls":
+    def __sub__(self, other: Calls) -> Calls:
         return self.combine(other, -1)
 
     @property

@@ -30,7 +30,7 @@ class Usage:
     anonymous_bytes: int = 0
     resident_bytes: int = 0
 
-    def __add__(self, other: "Usage") -> "Usage":
+    def __add__(self, other: Usage) -> Usage:
         return Usage(
             self.cpu_seconds + other.cpu_seconds,
             self.written_bytes + other.written_bytes,

@@ -14,7 +14,7 @@ class Answers:
     server_errors: int = 0
     longest_seconds: float = 0
 
-    def __add__(self, other: "Answers") -> "Answers":
+    def __add__(self, other: Answers) -> Answers:
         return Answers(self.server_errors + other.server_errors, max(self.longest_seconds, other.longest_seconds))
 
 
@@ -25,7 +25,7 @@ class Traffic:
     storage: Calls = field(default_factory=Calls)
     nodes: Answers = Answers()
 
-    def __add__(self, other: "Traffic") -> "Traffic":
+    def __add__(self, other: Traffic) -> Traffic:
         return Traffic(self.storage + other.storage, self.nodes + other.nodes)
 
 

@@ -85,7 +85,7 @@ async def copy(
             recorder.frame(head[3], head[4], int.from_bytes(head[5:]), payload, is_request)
             writer.write(head + payload)
             await writer.drain()
-    except (OSError, EOFError):
+    except OSError, EOFError:
         writer.close()
 
 

@@ -1,7 +1,5 @@
 """The packages with etcd's names, which deployers take in place of etcd's: see docs/operations/deployers.md."""
 
-from __future__ import annotations
-
 from typing import TYPE_CHECKING
 
 import image

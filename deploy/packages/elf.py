@@ -1,7 +1,5 @@
 """Checks that a program is fit to be packed, by its ELF headers."""
 
-from __future__ import annotations
-
 import struct
 
 MAGIC = b"\x7fELF\x02\x01"

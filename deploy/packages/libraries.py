@@ -1,7 +1,5 @@
 """The shared libraries of this machine that a plain build needs in an image."""
 
-from __future__ import annotations
-
 import re
 import shutil
 import subprocess

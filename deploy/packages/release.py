@@ -1,7 +1,5 @@
 """What all packages of a release share."""
 
-from __future__ import annotations
-
 import datetime
 import re
 import subprocess
@@ -31,7 +29,7 @@ class Release:
         self.papers = {file.name: file.read_bytes() for file in sorted(papers.iterdir())}
 
     def date(self) -> str:
-        moment = datetime.datetime.fromtimestamp(self.time, datetime.timezone.utc)
+        moment = datetime.datetime.fromtimestamp(self.time, datetime.UTC)
         return moment.isoformat().replace("+00:00", "Z")
 
     def licence(self) -> bytes:

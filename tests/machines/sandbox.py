@@ -41,7 +41,7 @@ class Group:
                 (folder / file).write_text((folder.parent / file).read_text())
 
     @classmethod
-    def of_machine(cls, name: str) -> "Group":
+    def of_machine(cls, name: str) -> Group:
         return cls(f"{os.environ[GROUP]}/{name}")
 
     def start(self, command: list[str | Path], log: Path) -> subprocess.Popen[bytes]:

@@ -6,9 +6,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 REPOSITORY = Path(__file__).resolve().parents[2]
 # The watchdog of one command or wait, in seconds.
@@ -39,7 +36,7 @@ def run(*command: str | Path, text: str = "") -> str:
     return done.stdout
 
 
-def until(what: str, attempt: Callable[[], T], seconds: float = 300) -> T:
+def until[T](what: str, attempt: Callable[[], T], seconds: float = 300) -> T:
     """Repeats `attempt` while it fails or returns False."""
     deadline = time.monotonic() + seconds
     while True:

@@ -7,9 +7,6 @@ import subprocess
 import time
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
-
-T = TypeVar("T")
 
 # The watchdog of one wait, in seconds.
 PATIENCE = 90
@@ -30,7 +27,7 @@ def expect(holds: object, otherwise: str) -> None:
         raise Failure(otherwise)
 
 
-def until(what: str, attempt: Callable[[], T], seconds: float = PATIENCE, pause: float = 0.5) -> T:
+def until[T](what: str, attempt: Callable[[], T], seconds: float = PATIENCE, pause: float = 0.5) -> T:
     """Repeats `attempt` while it returns False or raises NotYet."""
     deadline = time.monotonic() + seconds
     while True:
