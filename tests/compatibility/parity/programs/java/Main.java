@@ -40,7 +40,7 @@ final class Main {
   }
 
   private static void say(String text) {
-    System.out.println(System.currentTimeMillis() + " " + text.replace('\n', ' '));
+    IO.println(System.currentTimeMillis() + " " + text.replace('\n', ' '));
   }
 
   private static ByteSequence bytes(String text) {
@@ -52,7 +52,7 @@ final class Main {
     say("call " + number);
     return request
         .get()
-        .handle((response, error) -> error == null ? "ok %d".formatted(number)
+        .handle((_, error) -> error == null ? "ok %d".formatted(number)
             : "failed %d %s".formatted(number, error.getMessage()))
         .thenAccept(Main::say);
   }
@@ -93,7 +93,7 @@ final class Main {
     say("burst");
   }
 
-  public static void main(String[] args) throws InterruptedException, ExecutionException {
+  static void main(String[] args) throws InterruptedException, ExecutionException {
     Main application = new Main(args[0], args[1]);
     application.holdLock();
     application.holdWatch();
