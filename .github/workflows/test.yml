@@ -19,7 +19,7 @@ jobs:
     timeout-minutes: 90
     # The tests compare with Debian 12's etcd, and mount file systems on loop devices.
     container: &container
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
       - uses: actions/checkout@v5

@@ -15,7 +15,7 @@ pub const FOLLOWED: &str = "3.7.5";
 pub fn release(release: &str) -> Option<PathBuf> {
     let folder = folder(release);
     if folder.is_none() {
-        needs::missing(&format!("etcd {release} is not built (run scripts/peers, with Go 1.26)"));
+        needs::missing(&format!("etcd {release} is not built (run scripts/peers, with Go 1.27)"));
     }
     folder
 }
@@ -37,7 +37,7 @@ pub fn etcdctl() -> PathBuf {
 pub fn mixin() -> Option<PathBuf> {
     let file = release(FOLLOWED)?.join("alerts.json");
     if !file.is_file() {
-        needs::missing("the alerts of etcd are not rendered (run scripts/peers, with Go 1.26)");
+        needs::missing("the alerts of etcd are not rendered (run scripts/peers, with Go 1.27)");
         return None;
     }
     Some(file)
@@ -47,7 +47,7 @@ pub fn mixin() -> Option<PathBuf> {
 pub fn pprof() -> Option<Command> {
     let program = built().join("pprof");
     if !program.is_file() {
-        needs::missing("pprof is not built (run scripts/peers, with Go 1.26)");
+        needs::missing("pprof is not built (run scripts/peers, with Go 1.27)");
         return None;
     }
     Some(Command::new(program))

@@ -33,7 +33,7 @@ impl Clients {
             go
         };
         if !go().args(["mod", "download"]).status().unwrap().success() {
-            needs::missing("Go 1.26 is not in PATH, or the download of its modules has failed");
+            needs::missing("Go 1.27 is not in PATH, or the download of its modules has failed");
             return None;
         }
         let (mut build, program) = (go(), dir.join("burst"));
