@@ -3,6 +3,8 @@
 use std::fmt::{Display, Write as _};
 use std::io::Write as _;
 
+use icu_properties::CodePointMapData;
+use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 use prost::DecodeError;
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::{KeyValue, KeyValueBytes};
@@ -146,8 +148,7 @@ fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
 /// Returns the name of a user or a role as it is, unless it could control a terminal or forge a
 /// line.
 pub fn name(name: &str) -> String {
-    let is_plain = |letter| is_printable(letter) || matches!(letter, '"' | '\\');
-    if name.chars().all(is_plain) { name.to_owned() } else { quoted(name.as_bytes()) }
+    if name.chars().all(is_printable) { name.to_owned() } else { quoted(name.as_bytes()) }
 }
 
 /// Quotes `bytes` as Go quotes a string.
@@ -185,13 +186,11 @@ pub fn quoted(bytes: &[u8]) -> String {
 }
 
 /// Whether Go considers `letter` printable: letters, marks, numbers, punctuation, symbols and the
-/// space. Rust's `escape_debug` uses the same set, except that it also escapes a mark at the start
-/// of a string.
+/// space.
 pub fn is_printable(letter: char) -> bool {
-    let mut buffer = *b"a\0\0\0\0";
-    let len = letter.encode_utf8(&mut buffer[1..]).len();
-    let text = str::from_utf8(&buffer[..=len]).expect("two characters");
-    text.escape_debug().nth(1) == Some(letter) || letter == '\''
+    const HIDDEN: GeneralCategoryGroup =
+        GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
+    letter == ' ' || !HIDDEN.contains(CodePointMapData::<GeneralCategory>::new().get(letter))
 }
 
 #[cfg(test)]
