@@ -300,6 +300,7 @@ fn is_of_others(name: &str) -> bool {
         "etcd_server_learner_promote_",
         "etcd_debugging_store_",
         "etcd_http_",
+        "quorate_peer_process_info",
         "quorate_peer_reconnectable",
         "quorate_snapshot_transfer_",
         "quorate_limit_rule_info",
