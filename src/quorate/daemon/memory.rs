@@ -58,3 +58,22 @@ fn lock_all() -> nix::Result<()> {
     // SAFETY: `mlockall` changes how the kernel pages the memory, not its contents.
     Errno::result(unsafe { libc::mlockall(ALL) }).map(drop)
 }
+
+#[cfg(all(test, target_arch = "x86_64"))]
+mod tests {
+    /// An update of mimalloc could ignore the flags of `.cargo/config.toml` without a word.
+    #[test]
+    fn the_allocator_has_small_pages() {
+        // SAFETY: the call only computes a number.
+        let size = unsafe { libmimalloc_sys::mi_good_size(33_000) };
+        // With the usual pages, this size belongs to the class of 40 KiB.
+        assert_eq!(size, 36 << 10, "a block above 20 KiB gets a page of its own");
+    }
+
+    /// If an arena cannot be made, each page becomes a mapping, until the kernel allows no more.
+    #[test]
+    fn the_allocator_can_make_an_arena_of_its_usual_size() {
+        // SAFETY: the call only reserves addresses.
+        assert_eq!(unsafe { libmimalloc_sys::mi_reserve_os_memory(1 << 30, false, false) }, 0);
+    }
+}
