@@ -37,6 +37,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("quorate_would_found_alone", "tests/features/migration/doctor.rs"),
     ("quorate_started_with_force_new_cluster", "tests/features/maintenance/starts.rs"),
     ("quorate_would_force_new_cluster", "tests/features/maintenance/starts.rs"),
+    ("quorate_started_without_listed_peers", "tests/features/maintenance/identity.rs"),
     ("quorate_v2_has_keys", "tests/features/migration/hold.rs"),
     ("quorate_repair_in_progress", "tests/features/metrics/alerts.rs"),
     ("quorate_repair_last_timestamp_seconds", "tests/features/metrics/alerts.rs"),
