@@ -367,7 +367,7 @@ impl<'a> Steps<'a> {
 
     /// Empties level 0, which commits may have filled again, and then rewrites `table`.
     fn advance(&self, keyspace: &Keyspace, table: Option<TableId>) -> Result<Step, EngineError> {
-        // The locks below are not fair, so a flush that waits for them goes first.
+        // The flush lock below is not fair, so a flush that waits for it goes first.
         self.shared.wait_until_flushed()?;
         self.shared.reclaiming.check()?;
         let before = keyspace.tree.current_version().id();
