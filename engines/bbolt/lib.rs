@@ -101,7 +101,8 @@ pub const ABOUT: About = About {
         OptionSpec {
             name: CACHE_BYTES,
             kind: OptionKind::Number { min: 1 << 20, max: usize::MAX as u64, unit: "bytes" },
-            default: "8388608",
+            // The kernel caches the file too. With half of this, point reads are a tenth slower.
+            default: "4194304",
             help: "memory for pages that were read; half as much again for those not yet written",
         },
         OptionSpec {
