@@ -623,7 +623,8 @@ fn reclaim_on_a_full_disk_leaves_the_engine_as_it_was() {
 #[test]
 fn reclaim_does_not_read_its_copy_again() {
     let dir = tempfile::tempdir().unwrap();
-    let (engine, recorder) = recorded(dir.path(), &Options::defaults(&ABOUT));
+    let whole_file = engine_conformance::options(&ABOUT, &[(CACHE_BYTES, "8388608")]);
+    let (engine, recorder) = recorded(dir.path(), &whole_file);
     let mut batch = Batch::default();
     (0..2_000_u64).for_each(|n| batch.put(Table::Key, n.to_be_bytes().to_vec(), vec![1; 3_000]));
     engine.commit(&batch, Durability::Durable).unwrap();
