@@ -27,6 +27,9 @@ mod terms;
 pub use kill::{is_panicking, panic_at};
 #[cfg(any(debug_assertions, feature = "enabled"))]
 pub use points::{index_of, is_set, pass};
+// Only `terms` needs this crate, and a manifest cannot make it depend on debug assertions.
+#[cfg(not(any(debug_assertions, feature = "enabled")))]
+use quorate_flags as _;
 
 /// Runs the action that a test has set for this failpoint. The action `return(...)` calls the
 /// optional second argument with the value as a string. That closure usually returns an error from
