@@ -121,7 +121,12 @@ func printRates(out io.Writer, title string, servers []server, rungs [][]rung) {
 		if i > 0 && base > 0 {
 			ratio = fmt.Sprintf(", %s times that of %s", rounded(float64(highestRate(rungs[i]))/float64(base)), servers[0].name)
 		}
-		fmt.Fprintf(out, "- %s: %d%s\n", s.name, highestRate(rungs[i]), ratio)
+		// The true limit lies somewhere below the next rate of the series.
+		next := "no higher rate was tried"
+		if at := slices.IndexFunc(rungs[i], func(r rung) bool { return !r.staysBelow(sustainedMs) }); at >= 0 {
+			next = fmt.Sprintf("not at %d", rungs[i][at].rate)
+		}
+		fmt.Fprintf(out, "- %s: %d%s (%s)\n", s.name, highestRate(rungs[i]), ratio, next)
 	}
 }
 

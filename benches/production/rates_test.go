@@ -32,7 +32,7 @@ func TestEachServerClimbsUntilItFails(t *testing.T) {
 	}
 	var table strings.Builder
 	printRates(&table, "rates", servers, rungs)
-	for _, want := range []string{"| 16000 |  |  | 1, errors | 20, errors |", "- fast: 4000, 4 times that of slow"} {
+	for _, want := range []string{"| 16000 |  |  | 1, errors | 20, errors |", "- slow: 1000 (not at 2000)", "- fast: 4000, 4 times that of slow (not at 8000)"} {
 		if !strings.Contains(table.String(), want) {
 			t.Errorf("%q is not in %s", want, &table)
 		}
