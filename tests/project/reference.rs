@@ -140,7 +140,7 @@ fn argument_row(arg: &Arg) -> [String; 3] {
 }
 
 /// The sections of `command` and its subcommands. `seen` has the command that first had each row:
-/// the workloads of `bench` share dozens of flags, which are described once.
+/// the tools and the workloads of `bench` share dozens of flags, which are described once.
 fn sections(name: &str, command: &Command, seen: &mut BTreeMap<[String; 3], String>) -> String {
     let level = if name.split(' ').count() == 2 { "##" } else { "###" };
     let about = command.get_long_about().or(command.get_about()).map(ToString::to_string);
@@ -197,8 +197,9 @@ fn the_page_of_commands_is_current() {
     let proxies = quorate_proxy::command();
     let tools = tools.iter().map(|(name, tool)| (*name, tool));
     let mut page = COMMANDS_HEAD.to_owned();
+    let mut seen = BTreeMap::new();
     for (name, command) in tools.chain(proxies.get_subcommands().map(|p| (p.get_name(), p))) {
-        page += &sections(&format!("quorate {name}"), command, &mut BTreeMap::new());
+        page += &sections(&format!("quorate {name}"), command, &mut seen);
     }
     check("commands.md", &page);
 }
