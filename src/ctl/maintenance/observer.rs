@@ -96,11 +96,14 @@ impl Observer {
     }
 
     /// Surveys the cluster once. Retries for up to `limit` while no endpoint responds.
-    pub async fn survey(&self, limit: Duration) -> Result<Cluster, Failure> {
+    pub async fn survey(&mut self, limit: Duration) -> Result<Cluster, Failure> {
         let began = Instant::now();
         loop {
             match self.target.survey(self.patience, GRACE).await {
-                Ok(cluster) => return Ok(cluster),
+                Ok(cluster) => {
+                    self.window.note_stalls(&cluster);
+                    return Ok(cluster);
+                }
                 Err(NoSurvey { message, hint, is_denied, is_proxy })
                     if is_denied || is_proxy || began.elapsed() >= limit =>
                 {

@@ -65,7 +65,7 @@ pub async fn run(args: OkToStopArgs, globals: &Globals) -> Result<(), Failure> {
         return Err(Failure::arguments("ok-to-stop command needs the name or the ID of a member"));
     }
     let lock = args.lock.as_ref().map(lock_time).transpose()?;
-    let (observer, began) = (Observer::new(args.observer, globals)?, Instant::now());
+    let (mut observer, began) = (Observer::new(args.observer, globals)?, Instant::now());
     let cluster = observer.survey(args.wait).await?;
     let named = words.iter().map(|word| find(&cluster, word)).collect::<Result<Vec<_>, _>>()?;
     if lock.is_some() {

@@ -226,7 +226,7 @@ pub async fn run(args: ReplaceArgs, globals: &Globals) -> Result<(), Failure> {
         return Err(Failure::arguments("the new name is empty, or has a comma or an equals sign"));
     }
     let peer_urls = urls(&args.peer_urls)?;
-    let observer = Observer::new(args.observer, globals)?;
+    let mut observer = Observer::new(args.observer, globals)?;
     let cluster = observer.survey(Duration::ZERO).await?;
     let plan = Plan::of(&cluster, old, new_name, peer_urls, args.gone)?;
     if let Some(refused) = plan.needs_earlier_run(&cluster, old)

@@ -27,15 +27,22 @@ pub(super) fn disks(cluster: &Cluster, evidence: &mut Evidence) {
     evidence.unknown_for("no probe of the disks is reported by", unprobed);
 }
 
-fn latencies(cluster: &Cluster, evidence: &mut Evidence) {
+/// Returns the members that took too long to answer, each with a sentence that says so.
+pub(super) fn slow_answers(cluster: &Cluster) -> impl Iterator<Item = (&Member, String)> {
     let limit = match cluster.election_timeout() {
         Some(limit) => format!("the election timeout of {limit:?}"),
         None => format!("the default election timeout of {ELECTION_TIMEOUT:?}"),
     };
-    for member in cluster.slow_members() {
+    cluster.slow_members().map(move |member| {
         let (name, seconds) = (member.called(), member.slowest.as_secs_f64());
+        (member, format!("{name} took {seconds:.1}s to answer, longer than {limit}"))
+    })
+}
+
+fn latencies(cluster: &Cluster, evidence: &mut Evidence) {
+    for (member, title) in slow_answers(cluster) {
         let problem = warning(
-            format!("{name} took {seconds:.1}s to answer, longer than {limit}"),
+            title,
             "Without another member, all writes would wait for it. Check whether its machine \
              swaps, is paused or lacks CPU time, its disk, and the network from here.",
         );

@@ -235,6 +235,30 @@ fn a_slow_answer_is_named_for_a_whole_window() {
 }
 
 #[test]
+fn a_stall_is_named_beside_what_it_has_caused() {
+    let stall = "m3 took 4.0s to answer, longer than the default election timeout of 1s";
+    let survey = |seconds, leader| {
+        judged(3, |it| {
+            it.members[2].slowest = Duration::from_secs(seconds);
+            status(it, 2).leader = status(it, 2).leader.filter(|_| leader);
+        })
+    };
+    let flaws = |window: &mut Window, cluster| {
+        window.add(Duration::ZERO, &cluster);
+        match window.answer(&Goal::QuorumWithout(vec![Id(2)])) {
+            Answer::No(reasons) => reasons[1..].to_vec(),
+            other => panic!("{other:?}"),
+        }
+    };
+    let mut window = Window::new(Duration::from_secs(3));
+    window.note_stalls(&survey(4, true));
+    assert_eq!(flaws(&mut window, survey(0, false)), [stall, "m3 has no leader"]);
+    assert_eq!(flaws(&mut window, survey(0, false)), ["m3 has no leader"]);
+    assert_eq!(flaws(&mut window, survey(4, false)), [stall, "m3 has no leader"]);
+    assert_eq!(flaws(&mut window, survey(4, true)), [stall]);
+}
+
+#[test]
 fn only_voters_that_are_known_to_be_down_count_against_the_quorum() {
     let learner = judged(3, |it| {
         it.members[2].learner = true;

@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use super::data::slow_answers;
 use super::{Cluster, Id};
 
 /// The members that have to be healthy.
@@ -33,7 +34,19 @@ struct Streak {
     is_voter: bool,
     /// The time since which the member has been healthy, or why it is not.
     healthy: Result<Duration, String>,
+    /// Its slow answer in the last survey, or in the one before. A member that wakes from a stall
+    /// can briefly lack a leader or entries, and that reason alone would hide the cause.
+    stall: Option<String>,
     start_time: Option<f64>,
+}
+
+impl Streak {
+    fn flaws(&self) -> Vec<String> {
+        let Err(reason) = &self.healthy else { return Vec::new() };
+        let mut flaws = Vec::from_iter(self.stall.iter().chain([reason]).cloned());
+        flaws.dedup();
+        flaws
+    }
 }
 
 pub struct Window {
@@ -46,6 +59,8 @@ pub struct Window {
     committed: u64,
     /// Why each member was last found not to be healthy, and when.
     lapses: BTreeMap<Id, (Duration, String)>,
+    /// The slow answers of the last survey.
+    stalls: BTreeMap<Id, String>,
 }
 
 impl Window {
@@ -58,6 +73,7 @@ impl Window {
             leadership: None,
             committed: 0,
             lapses: BTreeMap::new(),
+            stalls: BTreeMap::new(),
         }
     }
 
@@ -66,7 +82,14 @@ impl Window {
         *self = Window { objections: vec![reason], ..Window::new(self.length) };
     }
 
+    /// Keeps the slow answers of a survey, which may explain what the next one finds.
+    pub fn note_stalls(&mut self, cluster: &Cluster) {
+        self.stalls = slow_answers(cluster).map(|(member, title)| (member.id, title)).collect();
+    }
+
     pub fn add(&mut self, now: Duration, cluster: &Cluster) {
+        let mut earlier_stalls = std::mem::take(&mut self.stalls);
+        self.note_stalls(cluster);
         let term = cluster.inside().map(|(_, status)| status.term).max();
         let leadership = cluster.leader.zip(term);
         let mut before = std::mem::take(&mut self.members);
@@ -94,8 +117,9 @@ impl Window {
             if let Err(reason) = &healthy {
                 self.lapses.insert(member.id, (now, reason.clone()));
             }
-            self.members
-                .insert(member.id, Streak { is_voter: !member.learner, healthy, start_time });
+            let stall = self.stalls.get(&member.id).cloned().or(earlier_stalls.remove(&member.id));
+            let streak = Streak { is_voter: !member.learner, healthy, stall, start_time };
+            self.members.insert(member.id, streak);
         }
         self.committed = cluster.inside().map(|(_, status)| status.raft_index).max().unwrap_or(0);
         self.objections.clone_from(&cluster.health.objections);
@@ -140,7 +164,7 @@ impl Window {
                         "the quorum is {needed} of {voters} voters, and {healthy} healthy would be left"
                     )
                 });
-                let flaws = counted.iter().filter_map(|it| it.healthy.clone().err());
+                let flaws = counted.iter().flat_map(|it| it.flaws());
                 Answer::No(shortfall.into_iter().chain(flaws).collect())
             }
         }
