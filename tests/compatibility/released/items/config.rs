@@ -85,6 +85,7 @@ fields! {
         backup_check_interval: Duration, backup_check_bytes: u64, hold_cluster_version: bool }
     Extra { allow_new_cluster: bool, force_new_cluster_bump_amount: u64, limits_file: PathBuf, recheck_watches: bool }
     Extra { under_deployer: bool, is_called_etcd: bool }
+    Extra { founding_record: String, member_list_without_login: bool, proxy_allow_cert_common_name: bool }
     Quota { live: Option<u64>, physical: Option<u64> }
 }
 

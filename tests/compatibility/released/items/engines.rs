@@ -110,9 +110,14 @@ functions! {
     cases::empty_keys_are_refused(Open);
     cases::large_values_are_kept(Open);
     cases::appends_mix_with_other_writes(Open);
+    cases::shrink_comes_close_to_a_copy(Open);
+    cases::commits_go_on_during_a_shrink(Open);
+    cases::shrink_waits_for_a_view_and_can_be_cancelled(Open);
+    cases::shrink_erases_if_it_says_so(Open);
     crash::writer(Open);
     crash::kill_keeps_what_was_acknowledged(&str, Open);
     power_loss::power_loss_keeps_what_was_durable(&str, Open);
+    power_loss::power_loss_during_a_shrink_loses_nothing(&str, Open);
     engine_conformance::numbered(u64) -> Batch;
     engine_conformance::numbered_value(u64) -> Vec<u8>;
     engine_conformance::check_numbered(&dyn Engine, &str) -> u64;
