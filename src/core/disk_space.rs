@@ -44,6 +44,12 @@ pub fn engine_bytes(rows: u64, bytes: u64) -> u64 {
     2 * (bytes + rows * ROW_BYTES)
 }
 
+/// Returns the most disk space that the commit of `batch` takes, if each delete copies a page.
+pub fn commit_bytes(batch: &Batch) -> u64 {
+    let copied = |op: &Op| if matches!(op, Op::Delete { .. }) { PAGE_BYTES } else { 0 };
+    batch.ops.iter().map(|op| engine_bytes(1, op.len() as u64) + copied(op)).sum()
+}
+
 /// Returns the most disk space that the tombstones of `keys` keys take, which have `bytes` in all.
 pub fn tombstone_bytes(keys: u64, bytes: u64) -> u64 {
     engine_bytes(keys, bytes + keys * TOMBSTONE_BYTES)
@@ -236,6 +242,15 @@ impl Reserve {
             (growth + self.on(space) / 64).saturating_sub(space.free)
         };
         Shortfall { needed: lacks(small), wanted: lacks(small + deletes * PAGE_BYTES) }
+    }
+
+    /// Whether the file system has to be synced, after commits that take `unsynced` bytes. One that
+    /// copies on write shows their space as free until then, even after an fsync of their files,
+    /// and later commits would count on it.
+    pub fn needs_sync(self, space: Space, unsynced: u64) -> bool {
+        space.is_copy_on_write
+            && space.free.saturating_sub(unsynced) < self.low()
+            && unsynced > space.free / 16
     }
 
     /// Whether the reserve file should exist. It is created well before the disk is low, since
@@ -460,6 +475,16 @@ mod tests {
         let Shortfall { needed, wanted } =
             RESERVE.shortfall(&batch, disk(1000, 10), FreePages::default());
         assert!(needed == 0 && wanted > 10 * MIB);
+    }
+
+    #[test]
+    fn a_low_disk_that_copies_on_write_hides_at_most_a_sixteenth_of_its_free_space() {
+        let needs = |is_copy_on_write, free, unsynced: u64| {
+            let space = Space { is_copy_on_write, ..disk(10_000, free) };
+            Reserve(64 << 20).needs_sync(space, unsynced << 20)
+        };
+        assert!(needs(true, 64, 5) && !needs(true, 64, 4) && !needs(false, 64, 5));
+        assert!(needs(true, 1000, 745) && !needs(true, 1000, 744));
     }
 
     #[test]

@@ -66,6 +66,14 @@ impl Volumes {
         space_for(&*self.disk, self.dir(volume))
     }
 
+    /// Makes a file system that copies on write show what has been written to it, and freed.
+    pub fn settle(&self, volume: Volume) {
+        // A missing directory has had no writes.
+        if let Ok(dir) = std::fs::File::open(self.dir(volume)) {
+            engine_shared::free_space::show_freed_blocks(&dir);
+        }
+    }
+
     pub fn reserve_file(&self, volume: Volume) -> ReserveFile {
         let dir = self.dir(volume);
         // etcd ignores files with this ending in its own directories.

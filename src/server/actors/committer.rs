@@ -20,7 +20,7 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::{Batch, Durability, Engine};
 use failpoint::failpoint;
-use quorate_core::disk_space::{Reserve, Shortfall};
+use quorate_core::disk_space::{Reserve, Shortfall, commit_bytes};
 use quorate_core::invariants::{CommitIndexes, check_commit};
 use quorate_core::types::{Index, Uptime};
 use quorate_storage::volumes::{Volume, Volumes};
@@ -80,6 +80,8 @@ pub struct BatchCommitter {
     migration: Option<u64>,
     /// `None` if commits do not wait for disk space.
     room: Option<(Volumes, Reserve)>,
+    /// The most disk space that the commits since the last sync of the file system take.
+    unsynced: u64,
 }
 
 impl BatchCommitter {
@@ -93,6 +95,7 @@ impl BatchCommitter {
             metrics: Metrics::global(),
             migration: None,
             room: None,
+            unsynced: 0,
         }
     }
 
@@ -130,6 +133,16 @@ impl BatchCommitter {
         });
     }
 
+    /// Keeps the measured free space close to the real one, after the commit of `batch`.
+    fn show_taken_space(&mut self, batch: &Batch) {
+        let Some((volumes, reserve)) = &self.room else { return };
+        self.unsynced = self.unsynced.saturating_add(commit_bytes(batch));
+        if volumes.space(Volume::Data).is_some_and(|it| reserve.needs_sync(it, self.unsynced)) {
+            volumes.settle(Volume::Data);
+            self.unsynced = 0;
+        }
+    }
+
     fn commit(&mut self, commit: Commit) {
         failpoint!("beforeCommit");
         let started = std::time::Instant::now();
@@ -137,6 +150,7 @@ impl BatchCommitter {
             // Without a reply, the applier sends no further batch, and the member stops.
             return self.exit.engine_failed("storage engine", &error);
         }
+        self.show_taken_space(&commit.batch);
         self.shared.disk.set_commit_due(None);
         failpoint!("afterCommit");
         self.metrics.backend_commit_seconds.record(started.elapsed());

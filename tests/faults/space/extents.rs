@@ -1,4 +1,5 @@
-//! Tests that scattered overwrites do not fill btrfs, which frees only whole extents.
+//! Tests that commits do not fill btrfs, which frees only whole extents, and shows late what they
+//! have taken.
 
 use std::fs::File;
 use std::os::unix::fs::FileExt;
@@ -7,9 +8,14 @@ use std::path::Path;
 use engine_api::{Batch, Durability, Engine, Options, Table};
 use engine_shared::extents::ExtentRewriter;
 use engine_shared::free_space::show_freed_blocks;
+use quorate_proto::etcdserverpb as pb;
 use seeded::Random;
 
 use super::{available, take_space};
+use crate::features::migration::must;
+use crate::kit::rig;
+use crate::kit::rig::cluster::{Cluster, Options as ClusterOptions};
+use crate::kit::rig::program::Program;
 use crate::kit::tmpfs::Tmpfs;
 
 const MIB: u64 = 1 << 20;
@@ -80,4 +86,40 @@ fn bbolt_compacts_on_btrfs_without_filling_it() {
 #[test]
 fn redb_compacts_on_btrfs_without_filling_it() {
     compacts_without_filling_the_disk("redb");
+}
+
+/// The next commit would count on that space, and the member would exit on a full disk.
+#[test]
+fn the_free_space_of_btrfs_shows_what_deletes_have_taken() {
+    needs::require!(Slow);
+    rig::run(async {
+        let options = ClusterOptions::default().with(&["--engine=bbolt"]);
+        let mut cluster = Cluster::prepare(Program::Quorate, 1, options);
+        let dir = cluster.members[0].dir.join("disk");
+        let Some(_disk) = Tmpfs::mount_btrfs(&dir, 400) else { return };
+        cluster.members[0].data = dir.join("data");
+        cluster.heal();
+        cluster.wait_ready().await;
+        let (client, ports) = (cluster.client(0), cluster.client_ports());
+        // The tombstones of long keys take much space, and their delete takes none in the WAL.
+        let mut revision = 0;
+        for n in 0..200 {
+            revision = client.put(&format!("k{n}{}", "-".repeat(200_000)), "").await.unwrap();
+        }
+        // A physical compaction waits for the engine's commit.
+        must(&ports, &format!("compaction --physical {revision}"));
+        let (before, size) = (settled(&dir), client.status().await.unwrap().db_size);
+        let (key, range_end) = ("k".into(), "l".into());
+        let request = pb::DeleteRangeRequest { key, range_end, prev_kv: false };
+        client.delete_range(request).await.unwrap();
+        rig::wait_for("the engine's commit", async || {
+            let grown = client.status().await.unwrap().db_size - size;
+            if grown > 30 << 20 { Ok(()) } else { Err(format!("it has grown by {grown} bytes")) }
+        })
+        .await;
+        let (shown, real) = (available(&dir), settled(&dir));
+        assert!(before < 256 * MIB && real + 30 * MIB < before, "{before} became {real}");
+        assert!(shown < real + 16 * MIB, "{shown} bytes seem free, and {real} are");
+        cluster.kill(0);
+    });
 }
