@@ -23,7 +23,7 @@ export function access(check: Check): void {
       await tab.sees("Only the root role may see this");
       assert.deepEqual(denied, []);
       await tab.link("Keys").click();
-      await tab.sees("team/", "[role=tree]");
+      await tab.seesInTree("team/");
       await tab.sees("Only the keys that your roles allow");
       assert.deepEqual(await tab.page.locator("[role=treeitem] .key").allTextContents(), ["/", "shared/", "team/"]);
       await tab.go("keys", { key: "/private/pay" });

@@ -14,11 +14,11 @@ export function browsing(check: Check): void {
         ["/tree/b", "b"],
       ]);
       await tab.go("keys", { prefix: "/tree/" });
-      await tab.sees("a/", "[role=tree]");
+      await tab.seesInTree("a/");
       await page.getByRole("tree").focus();
       await page.keyboard.press("ArrowDown");
       await page.keyboard.press("ArrowRight");
-      await tab.sees(String.raw`\x00\xff`, "[role=tree]");
+      await tab.seesInTree(String.raw`\x00\xff`);
       await page.keyboard.press("ArrowDown");
       await page.keyboard.press("Enter");
       await tab.sees('"id": 18446744073709551615');
@@ -150,7 +150,7 @@ export function browsing(check: Check): void {
     };
     await tab.go("keys", { prefix: "session:" });
     await separate(":");
-    await tab.sees(/^user:$/, "[role=tree]");
+    await tab.seesInTree(/^user:$/);
     await tab.sees("2 keys", ".pane");
     assert.doesNotMatch(await runCopied(context), /user:1/);
     await tab.go("space", { prefix: "session:" });

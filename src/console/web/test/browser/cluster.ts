@@ -57,7 +57,7 @@ export function cluster(check: Check): void {
       await tab.go("keys", { key: "/outage/k" });
       await tab.button("Read the member's own copy").click();
       await tab.sees("still here");
-      await tab.sees("outage/", "[role=tree]");
+      await tab.seesInTree("outage/");
 
       const stranger = await tab.page.context().newPage();
       await stranger.goto(tab.base);

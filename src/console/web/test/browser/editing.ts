@@ -117,7 +117,7 @@ export function editing(check: Check): void {
       await tab.sees("characters that cannot be seen");
       assert.equal(await cluster.get("/team/draft/name "), undefined);
       await tab.button("Create").click();
-      await tab.sees("name\\x20", "[role=tree]");
+      await tab.seesInTree("name\\x20");
       assert.equal(await cluster.get("/team/draft/name "), "typed");
       assert.equal(await tab.button("Continue editing").count(), 0);
     },

@@ -68,6 +68,17 @@ export class Tab {
     await this.page.locator(within).getByText(text).filter({ visible: true }).first().waitFor();
   }
 
+  /** Like `sees`, for the tree of keys. A slow server ends a page early, so this asks for further ones. */
+  async seesInTree(text: string | RegExp): Promise<void> {
+    const tree = this.page.getByRole("tree");
+    const [wanted, more] = [tree.getByText(text).filter({ visible: true }), tree.getByText("Show more")];
+    for (;;) {
+      await wanted.or(more).first().waitFor();
+      if ((await wanted.count()) > 0) return;
+      await more.first().click();
+    }
+  }
+
   async copiedCommand(within = "footer"): Promise<string> {
     await this.page.evaluate(() => navigator.clipboard.writeText(""));
     await this.page.locator(within).getByRole("button").first().click();
