@@ -8,6 +8,7 @@ from argparse import Namespace
 from contextlib import ExitStack
 from functools import partial
 
+import doctor
 import registry
 from machine import SCRATCH, package
 from manual import blocks, filled
@@ -95,7 +96,7 @@ class Story:
         for node in self.nodes:
             self.follow(node, filled(self.swap, {"REGISTRY": registry.ADDRESS}) + self.wait)
         self.check("swapped")
-        report = self.follow(self.first, "quorate ctl doctor")
+        report = doctor.checked(self.follow(self.first, f"quorate ctl {doctor.COMMAND}"))
         expect("The way back to etcd 3.5 is open" in report, report)
         added = textwrap.indent(filled(self.settings, {"REGISTRY": registry.ADDRESS}), " " * 8)
         self.edit_settings("/^ *dataDir: /a\\\n" + added.rstrip().replace("\n", "\\\n"))

@@ -9,6 +9,7 @@ from contextlib import ExitStack
 from functools import partial
 from pathlib import Path
 
+import doctor
 import patroni
 import tls
 from hosts import SHARE, Host, reboot
@@ -163,7 +164,7 @@ class Story:
         reboot(self.hosts)
         self.check("all hosts are rebooted")
         time.sleep(10)
-        say(self.ctl("doctor --hash").splitlines()[-1])
+        say(doctor.checked(self.ctl(doctor.COMMAND)).splitlines()[-1])
         say(f"Patroni had at most one primary in each of {self.observer.looks} looks")
 
 
