@@ -121,7 +121,7 @@ func parseArguments(args []string) (servers []server, workloads []workload, err 
 			servers = append(servers, server{name: name, binary: binary})
 		case arg == "all" || arg == "outages" || arg == "disks":
 			for _, s := range scenarios {
-				if arg == "all" && s.name != "soak" && !s.has("step") || strings.HasPrefix(s.name, strings.TrimSuffix(arg, "s")+"-") {
+				if arg == "all" && !strings.HasPrefix(s.name, "soak") && !s.has("step") || strings.HasPrefix(s.name, strings.TrimSuffix(arg, "s")+"-") {
 					asked = append(asked, s.name)
 				}
 			}

@@ -25,6 +25,7 @@ func isComma(c rune) bool { return c == ',' }
 const commonDefaults = "members=1,seconds=12,conns=1,mbit=0,window=0,split=0,budget=0"
 
 const outageDefaults = "members=3,rate=100,deadline=10"
+const soakDefaults = "members=3,seconds=3600,nodes=300,pods=3000,rate=100,compaction=300,deadline=120,ttl=300,every=240,behind=7000,scrub=120,retention=600,sample=10"
 
 const clusterDefaults = "members=3,nodes=1200,pods=5000,compaction=300,deadline=30,random=0,mix=0"
 
@@ -72,7 +73,8 @@ var scenarios = []scenario{
 	{"disk-pauses", outageDefaults + ",seconds=15,disk=2000,stall=200,every=5", pauseAllDisks, ""},
 	{"full-disk", "members=3,seconds=60,disk=260,small=3,leads=0,bytes=1000000,deadline=10", fillDisks, ""},
 	{"at-most-once", "members=3,kills=100,restarts=30,rate=200,pause=300,deadline=10", atMostOnce, ""},
-	{"soak", "members=3,seconds=3600,nodes=300,pods=3000,rate=100,compaction=300,deadline=120,ttl=300,every=240,behind=7000,scrub=120,retention=600,sample=10", soak, ""},
+	{"soak", soakDefaults, soak, ""},
+	{"soak-shrinking", soakDefaults + ",disk=1000", soak, ""},
 }
 
 // A workload is a scenario with its settings.
@@ -115,10 +117,10 @@ func parseWorkload(text string) (workload, error) {
 	if settings["mb"] > 0 && settings["members"] > 1 && name != "api-start" {
 		return workload{}, fmt.Errorf("%s needs members=1", name)
 	}
-	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once" || name == "soak") && settings["members"] < 3 {
+	if (strings.HasPrefix(name, "outage-") || strings.Contains(name, "disk") || name == "at-most-once" || strings.HasPrefix(name, "soak")) && settings["members"] < 3 {
 		return workload{}, fmt.Errorf("%s needs at least members=3", name)
 	}
-	if name == "soak" && settings["ttl"] > 1200 { // The events' leases last an hour, and must not expire by themselves.
+	if strings.HasPrefix(name, "soak") && settings["ttl"] > 1200 { // The events' leases last an hour, and must not expire by themselves.
 		return workload{}, fmt.Errorf("%s needs at most ttl=1200", name)
 	}
 	if settings["small"] > settings["members"] {

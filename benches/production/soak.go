@@ -95,6 +95,9 @@ func soak(r *run) {
 		exclude[i] = p.admit(i)
 		f.verifyWrites(p)
 		snapshots += int(r.scrape(victim)["etcd_network_snapshot_receive_success"])
+		if m := kills % len(r.members); r.members[m].volume != "" {
+			f.defragmentWithoutRoom(m, waitUntil)
+		}
 		fmt.Fprintf(os.Stderr, "  %.0f s: %d kills, %d snapshots, %d writes, %d errors\n",
 			time.Since(samples.began).Seconds(), kills, snapshots, p.acknowledged.Load(), r.snapshot().errorCount())
 	}
@@ -107,14 +110,19 @@ func soak(r *run) {
 		r.countError("no member has received a snapshot: raise behind above what the leader keeps of its log")
 	}
 
-	lost, scrubs := 0, 0
+	lost, scrubs, shrinks := 0, 0, 0
 	for text, times := range r.snapshot().Errors {
 		if strings.Contains(text, errLost.Error()) {
 			lost += times
 		}
 	}
 	for _, m := range r.members {
-		scrubs += strings.Count(string(must(os.ReadFile(m.log))), "finished scrub")
+		log := string(must(os.ReadFile(m.log)))
+		scrubs += strings.Count(log, "finished scrub")
+		shrinks += strings.Count(log, "shrinking the files in place")
+	}
+	if kills > 0 && r.settings["disk"] > 0 && shrinks == 0 {
+		r.countError("no member has shrunk its files in place: raise pods, and use redb or bbolt")
 	}
 	r.report("kills", float64(kills))
 	r.report("kills of a leader", float64(leaderKills))
@@ -127,9 +135,34 @@ func soak(r *run) {
 	r.report("live objects at the end", float64(live))
 	r.report("compactions", p.compactions.succeeded())
 	r.report("finished scrubs", float64(scrubs))
+	r.report("shrinks in place", float64(shrinks))
 	f.reportCounters()
 	p.reportCallsAndEvents()
 	samples.reportPeaks()
+}
+
+// defragmentWithoutRoom keeps the volume of a member too full for a copy, until it has defragmented.
+func (f *faults) defragmentWithoutRoom(i int, waitUntil func(isDone func() bool)) {
+	m := f.members[i]
+	other := must(os.Create(filepath.Join(m.volume, "other")))
+	defer os.Remove(other.Name())
+	defer other.Close()
+	// The member frees its old WAL meanwhile, so the space is taken again and again.
+	fillUntil := func(isDone func() bool) {
+		waitUntil(func() bool {
+			growToLeave(other, 24<<20)
+			return isDone()
+		})
+	}
+	began, ended := time.Now(), make(chan error, 1)
+	fillUntil(func() bool { return time.Since(began) >= 10*time.Second })
+	ctx, cancel := context.WithTimeout(f.ctx, 2*time.Minute)
+	defer cancel()
+	go func() { ended <- errOf(f.admins[i].Defragment(ctx, m.clientURL)) }()
+	fillUntil(func() bool { return len(ended) > 0 })
+	if err := <-ended; err != nil {
+		f.countError("defragment %s: %v", m.name, err)
+	}
 }
 
 // planKill never chooses the first member, so that a slow leak shows. That one would lead for good

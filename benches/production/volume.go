@@ -67,6 +67,15 @@ func (m *member) removeVolume() {
 	}
 }
 
+// growToLeave takes all but the given bytes of the free space for a file.
+func growToLeave(file *os.File, bytes int64) {
+	var disk unix.Statfs_t
+	check(unix.Fstatfs(int(file.Fd()), &disk))
+	if more := int64(disk.Bavail)*disk.Bsize - bytes; more > 0 {
+		check(unix.Fallocate(int(file.Fd()), 0, must(file.Stat()).Size(), more))
+	}
+}
+
 // freezeVolume blocks all writes of m, as fsfreeze does, and returns how long that has lasted.
 // It also thaws when the run ends early, because not even SIGKILL ends a process that waits there.
 func (r *run) freezeVolume(m *member, length time.Duration) time.Duration {
