@@ -71,6 +71,13 @@ pub fn show_freed_blocks(file: &fs::File) {
     }
 }
 
+/// Like [`show_freed_blocks`], for the file system of `path`. A missing path has had no writes.
+pub fn show_freed_blocks_at(path: &Path) {
+    if let Ok(file) = fs::File::open(path) {
+        show_freed_blocks(&file);
+    }
+}
+
 /// Sums the blocks that lie beyond the ends of the files on `device`, down to `depth` below `dir`.
 fn bytes_beyond_ends(dir: &Path, device: u64, depth: usize) -> u64 {
     let bytes = |entry: fs::DirEntry| match fs::metadata(entry.path()) {

@@ -17,7 +17,6 @@
 //! Each step is an ordinary durable commit that changes no row, so a crash needs no recovery of its
 //! own. The next step waits until no view reads the old places.
 
-use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::path::Path;
@@ -26,7 +25,7 @@ use std::time::{Duration, Instant};
 use engine_api::EngineError;
 
 use crate::files::failed;
-use crate::free_space::{FileSystem, free_bytes, show_freed_blocks};
+use crate::free_space::{FileSystem, free_bytes, show_freed_blocks_at};
 use crate::reclaim::{ALONE, BETWEEN_SLICES, ReclaimLock, reserve};
 
 /// The bounds of a step. Commits wait while one is read, written and synced.
@@ -159,7 +158,7 @@ impl<'t> Steps<'t> {
 
 /// Returns the free space, with the blocks that earlier overwrites have left.
 fn free_after_sync(path: &Path) -> Option<u64> {
-    show_freed_blocks(&File::open(path).ok()?);
+    show_freed_blocks_at(path);
     free_bytes(path)
 }
 

@@ -244,6 +244,12 @@ impl Reserve {
         Shortfall { needed: lacks(small), wanted: lacks(small + deletes * PAGE_BYTES) }
     }
 
+    /// Returns the space that the WAL has to leave during a commit that takes up to `bytes`, with
+    /// the margins of [`Reserve::shortfall`]. `None` if the disk is too far from full for that.
+    pub fn claim(self, space: Space, bytes: u64) -> Option<u64> {
+        (space.free.saturating_sub(bytes) < self.low()).then(|| bytes + self.on(space) / 8)
+    }
+
     /// Whether the file system has to be synced, after commits that take `unsynced` bytes. One that
     /// copies on write shows their space as free until then, even after an fsync of their files,
     /// and later commits would count on it.
@@ -485,6 +491,15 @@ mod tests {
         };
         assert!(needs(true, 64, 5) && !needs(true, 64, 4) && !needs(false, 64, 5));
         assert!(needs(true, 1000, 745) && !needs(true, 1000, 744));
+    }
+
+    #[test]
+    fn only_a_commit_that_leaves_the_disk_low_claims_its_space() {
+        let claim = |free, mib: u64| Reserve(64 << 20).claim(disk(10_000, free), mib << 20);
+        assert_eq!(
+            [claim(300, 44), claim(300, 45), claim(0, 1)],
+            [None, Some(53 << 20), Some(9 << 20)]
+        );
     }
 
     #[test]

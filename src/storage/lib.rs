@@ -11,6 +11,7 @@ use std::sync::Arc;
 use crate::disk::{Disk, LockKind, OpenMode};
 
 pub mod bulk_load;
+pub mod commit_claim;
 pub mod defrag;
 pub mod disk;
 pub mod export;

@@ -41,9 +41,8 @@ impl ReserveFile {
         free_at_once(&*self.disk, &self.path)?;
         if let Some(dir) = self.path.parent()
             && self.disk.space(dir).is_some_and(|space| space.is_copy_on_write)
-            && let Ok(dir) = std::fs::File::open(dir)
         {
-            engine_shared::free_space::show_freed_blocks(&dir);
+            engine_shared::free_space::show_freed_blocks_at(dir);
         }
         Ok(())
     }

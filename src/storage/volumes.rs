@@ -3,15 +3,18 @@
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use engine_built_in::Home;
 use engine_shared::replace::{dir_of, follow_links};
 use quorate_core::disk_space::Space;
 
 use crate::FileError;
+use crate::commit_claim::CommitClaim;
 use crate::disk::{SharedDisk, space_for};
 use crate::index_file::IndexFile;
 use crate::reserve_file::ReserveFile;
+use crate::wal::Wal;
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Volume {
@@ -28,6 +31,7 @@ pub struct Volumes {
     data: PathBuf,
     wal: Option<PathBuf>,
     index_file: Option<IndexFile>,
+    commit_claim: Arc<CommitClaim>,
 }
 
 impl Volumes {
@@ -49,7 +53,7 @@ impl Volumes {
         let wal = wal.map(|dir| if is_apart(&dir, &member_dir) { dir } else { member_dir.clone() });
         let own_home = home.filter(|home| home.file.is_none());
         let index_file = own_home.map(|home| IndexFile::beside(disk.clone(), &home.dir));
-        Volumes { disk, member_dir, data, wal, index_file }
+        Volumes { disk, member_dir, data, wal, index_file, commit_claim: Arc::default() }
     }
 
     /// Returns `Data`, and also `Wal` if that is another file system.
@@ -68,9 +72,18 @@ impl Volumes {
 
     /// Makes a file system that copies on write show what has been written to it, and freed.
     pub fn settle(&self, volume: Volume) {
-        // A missing directory has had no writes.
-        if let Ok(dir) = std::fs::File::open(self.dir(volume)) {
-            engine_shared::free_space::show_freed_blocks(&dir);
+        engine_shared::free_space::show_freed_blocks_at(self.dir(volume));
+    }
+
+    /// The claim of engine commits on the file system of the data. All clones share it.
+    pub fn commit_claim(&self) -> &Arc<CommitClaim> {
+        &self.commit_claim
+    }
+
+    /// Makes `wal` leave the space that commits have claimed, if it is on their file system.
+    pub fn protect_commits_from(&self, wal: &mut Wal) {
+        if self.wal.is_none() {
+            wal.respect(self.commit_claim.clone());
         }
     }
 

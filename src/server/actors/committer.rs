@@ -7,7 +7,8 @@
 //! checksums to an engine that lacks them.
 //!
 //! An engine does not survive a commit that fills the disk. So a batch that may not fit waits until
-//! the space manager or the operator has made room.
+//! the space manager or the operator has made room. On a low disk, a commit also claims its space
+//! against the WAL.
 //!
 //! The thread keeps its normal priority, because under overload client writes are throttled to the
 //! committer's speed. The cost is that on busy CPUs, a WAL sync may have to wait for the
@@ -105,24 +106,39 @@ impl BatchCommitter {
         BatchCommitter { room: Some((volumes, reserve)), ..self }
     }
 
-    fn shortfall(&self, engine: &dyn Engine, batch: &Batch) -> Shortfall {
-        let measured = self.room.as_ref().and_then(|(volumes, reserve)| {
-            let space = volumes.space(Volume::Data)?;
-            let pages = free_pages(engine, self.shared.sizes().physical, space);
-            Some(reserve.shortfall(batch, space, pages))
-        });
-        measured.unwrap_or_default()
+    /// Commits if the disk has room, or else returns the commit.
+    fn try_commit(&mut self, commit: Commit, has_waited: bool) -> Option<Commit> {
+        let measured = self
+            .room
+            .as_ref()
+            .and_then(|(volumes, reserve)| Some((volumes, *reserve, volumes.space(Volume::Data)?)));
+        let Some((volumes, reserve, mut space)) = measured else {
+            self.commit(&commit, None);
+            return None;
+        };
+        let (bytes, claim) = (commit_bytes(&commit.batch), volumes.commit_claim().clone());
+        let claimed = reserve.claim(space, bytes).map(|bytes| claim.claim(bytes));
+        if claimed.is_some() {
+            // The WAL may have taken space until the claim began.
+            space = volumes.space(Volume::Data).unwrap_or(space);
+        }
+        let pages = free_pages(&*commit.engine, self.shared.sizes().physical, space);
+        let Shortfall { needed, wanted } = reserve.shortfall(&commit.batch, space, pages);
+        if needed > 0 || (wanted > 0 && !has_waited) {
+            return Some(commit);
+        }
+        self.commit(&commit, space.is_copy_on_write.then_some(bytes));
+        None
     }
 
     /// Commits once the disk has room. `has_waited` is false for the first try.
     fn commit_with_room(&mut self, commit: Commit, has_waited: bool, ctx: &mut Context<Self>) {
-        match self.shortfall(&*commit.engine, &commit.batch) {
-            Shortfall { needed: 0, wanted } if wanted == 0 || has_waited => {
-                return self.commit(commit);
-            }
+        let Some(commit) = self.try_commit(commit, has_waited) else { return };
+        if has_waited {
+            self.shared.wait_for_room(Volume::Data);
+        } else {
             // A file that gives way is often enough, and then the operator need not be told.
-            _ if !has_waited => self.shared.tell_space(SpaceEvent::NeedsRoom(Volume::Data)),
-            _ => self.shared.wait_for_room(Volume::Data),
+            self.shared.tell_space(SpaceEvent::NeedsRoom(Volume::Data));
         }
         ctx.run_later(ROOM_POLL, |this, ctx| {
             if !this.exit.failed() {
@@ -133,24 +149,27 @@ impl BatchCommitter {
         });
     }
 
-    /// Keeps the measured free space close to the real one, after the commit of `batch`.
-    fn show_taken_space(&mut self, batch: &Batch) {
+    /// Keeps the measured free space close to the real one, after a commit that took up to `bytes`.
+    fn show_taken_space(&mut self, bytes: u64) {
         let Some((volumes, reserve)) = &self.room else { return };
-        self.unsynced = self.unsynced.saturating_add(commit_bytes(batch));
+        self.unsynced = self.unsynced.saturating_add(bytes);
         if volumes.space(Volume::Data).is_some_and(|it| reserve.needs_sync(it, self.unsynced)) {
             volumes.settle(Volume::Data);
             self.unsynced = 0;
         }
     }
 
-    fn commit(&mut self, commit: Commit) {
+    /// `hidden` is the most space that the commit takes, if the file system shows that late.
+    fn commit(&mut self, commit: &Commit, hidden: Option<u64>) {
         failpoint!("beforeCommit");
         let started = std::time::Instant::now();
         if let Err(error) = commit.engine.commit(&commit.batch, commit.durability) {
             // Without a reply, the applier sends no further batch, and the member stops.
             return self.exit.engine_failed("storage engine", &error);
         }
-        self.show_taken_space(&commit.batch);
+        if let Some(bytes) = hidden {
+            self.show_taken_space(bytes);
+        }
         self.shared.disk.set_commit_due(None);
         failpoint!("afterCommit");
         self.metrics.backend_commit_seconds.record(started.elapsed());

@@ -336,6 +336,7 @@ impl ActorFactory<'_> {
         let sync = !self.config.storage.unsafe_no_fsync;
         // The simulator cannot block, and its disks only report that they are full.
         if self.reserve().0 > 0 && !blocks_here() {
+            self.volumes.protect_commits_from(&mut log);
             let shared = self.shared.clone();
             log.wait_when_full(move || {
                 shared.wait_for_room(Volume::Wal);

@@ -30,6 +30,7 @@ mod tests;
 use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
@@ -47,6 +48,7 @@ pub use self::scrub::{DAMAGED_SEGMENT, Extent, discard_through, drop_purged, scr
 use self::sync_mark::MarkFile;
 pub use self::sync_mark::remove_mark;
 use super::FileError;
+use crate::commit_claim::CommitClaim;
 use crate::disk::{BLOCK, Disk, DiskFile, SharedDisk, append_cached};
 use quorate_core::wal::{
     Damage, Encoder, SEGMENT_BYTES, SegmentName, SegmentsError, SyncMark, must_sync,
@@ -193,25 +195,16 @@ pub struct Wal {
     when_full: WhenFull,
 }
 
-/// See [`Wal::wait_when_full`].
+/// See [`Wal::wait_when_full`] and [`Wal::respect`].
 #[derive(Default)]
-struct WhenFull(Option<Box<dyn Fn() -> bool + Send + Sync>>);
-
-impl WhenFull {
-    /// Repeats `write` while the disk is full. Its argument says whether it has failed before.
-    fn retry<T>(&self, write: impl Fn(bool) -> Result<T, FileError>) -> Result<T, FileError> {
-        let waits = || self.0.as_ref().is_some_and(|wait| wait());
-        let mut outcome = write(false);
-        while outcome.as_ref().is_err_and(FileError::is_full) && waits() {
-            outcome = write(true);
-        }
-        outcome
-    }
+struct WhenFull {
+    wait: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+    commit_claim: Arc<CommitClaim>,
 }
 
 impl std::fmt::Debug for WhenFull {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "wait" } else { "fail" })
+        f.write_str(if self.wait.is_some() { "wait" } else { "fail" })
     }
 }
 
@@ -362,7 +355,12 @@ impl Wal {
     /// Calls `wait` when a write finds the disk full, and repeats the write if that returns true. A
     /// failed sync is never repeated, because it may have lost data.
     pub fn wait_when_full(&mut self, wait: impl Fn() -> bool + Send + Sync + 'static) {
-        self.when_full = WhenFull(Some(Box::new(wait)));
+        self.when_full.wait = Some(Box::new(wait));
+    }
+
+    /// Makes a write wait for a running engine commit, if it could take that commit's space.
+    pub(crate) fn respect(&mut self, commit_claim: Arc<CommitClaim>) {
+        self.when_full.commit_claim = commit_claim;
     }
 
     /// Stops the preallocator and discards the spare segment. Called before the WAL is closed.
@@ -422,6 +420,27 @@ impl Wal {
         self.segments.back().expect("a log has a tail")
     }
 
+    /// Calls `write`, which takes up to `bytes` of disk space, and repeats it while the disk is
+    /// full. Its argument says whether it has failed before.
+    fn take_space<T>(
+        &self,
+        bytes: u64,
+        write: impl Fn(bool) -> Result<T, FileError>,
+    ) -> Result<T, FileError> {
+        let WhenFull { wait, commit_claim } = &self.when_full;
+        let free = || self.disk.space(&self.dir).map_or(u64::MAX, |space| space.free);
+        let attempt = |is_full| {
+            let _way = commit_claim.make_way(bytes, free);
+            write(is_full)
+        };
+        let waits = || wait.as_ref().is_some_and(|wait| wait());
+        let mut outcome = attempt(false);
+        while outcome.as_ref().is_err_and(FileError::is_full) && waits() {
+            outcome = attempt(true);
+        }
+        outcome
+    }
+
     fn header(&mut self) {
         self.encoder.crc_record(&mut self.buffer);
         self.encoder.metadata(&self.metadata, &mut self.buffer);
@@ -449,7 +468,7 @@ impl Wal {
             zeros = self.tail_zeroed - end;
         }
         let tail = self.segments.back().expect("a log has a tail");
-        self.when_full.retry(|is_full| {
+        self.take_space(data_bytes + zeros, |is_full| {
             let zeros = if is_full { 0 } else { zeros };
             let outcome = self.options.append(&*tail.file, &self.buffer, self.tail_at, zeros);
             outcome.map_err(FileError::at("write", &tail.path))
@@ -517,7 +536,7 @@ impl Wal {
         let prepared = match self.preallocator.as_mut().and_then(Preallocator::take) {
             // The spare file may have been deleted externally.
             Some(prepared) if self.disk.exists(&prepared.path).unwrap_or(true) => prepared,
-            _ => self.when_full.retry(|is_full| {
+            _ => self.take_space(self.options.segment_end(), |is_full| {
                 let saves_space = self.options.saves_space || is_full;
                 let options = WalOptions { saves_space, ..self.options };
                 prepare(&*self.disk, &self.dir.join(SPARES[0]), &options)
@@ -526,13 +545,13 @@ impl Wal {
         debug_assert!(self.buffer.is_empty());
         self.header();
         let header_bytes = self.buffer.len() as u64;
-        self.when_full.retry(|_| {
+        self.take_space(header_bytes, |_| {
             let write = self.options.append(&*prepared.file, &self.buffer, 0, 0);
             write.map_err(FileError::at("write", &prepared.path))
         })?;
         self.buffer.clear();
         prepared.file.sync_data().map_err(FileError::at("sync", &prepared.path))?;
-        self.when_full.retry(|_| {
+        self.take_space(0, |_| {
             self.disk.rename(&prepared.path, &path).map_err(FileError::at("rename", &prepared.path))
         })?;
         self.disk.sync_dir(&self.dir).map_err(FileError::at("sync", &self.dir))?;

@@ -10,10 +10,11 @@ use futures_util::future::join_all;
 use crate::features::migration::doctor::wait_for_problem;
 use crate::features::migration::{ctl, must};
 use crate::kit::manual::command;
+use crate::kit::process::use_debug_build;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::program::Program;
-use crate::kit::rig::{self, TIMEOUT, wait_for};
+use crate::kit::rig::{self, TIMEOUT, failpoints, wait_for};
 use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
 
@@ -87,6 +88,45 @@ fn a_member_on_a_full_disk_waits_also_after_a_restart_and_the_others_go_on() {
         cluster.wait_serving(0).await;
         recorder.progress(60).await;
         recorder.verify(&cluster, &[0, 1, 2]).await;
+        drop(cluster);
+        drop(tmpfs);
+    });
+}
+
+#[test]
+fn the_wal_leaves_the_space_that_a_running_commit_counts_on() {
+    needs::require!(Slow);
+    use_debug_build();
+    if !failpoints::there_are(Program::Quorate) {
+        return;
+    }
+    rig::run(async {
+        let mut cluster = Cluster::prepare(Program::Quorate, 3, Options::default());
+        let Some(tmpfs) = Tmpfs::mount(&cluster.members[0].data, 40) else { return };
+        // The leader is one of the members that have space.
+        cluster.run(1);
+        cluster.run(2);
+        cluster.wait_serving(1).await;
+        cluster.run(0);
+        cluster.wait_ready().await;
+        let commits =
+            async || metric(&cluster, 0, "etcd_disk_backend_commit_duration_seconds_count").await;
+        // The failpoint lies between a commit's look at the disk and its writes. The first commit
+        // there may be one of the start, but the second has a value that needs new space.
+        cluster.fail(0, "beforeCommit", "1*sleep(500)->pause").await;
+        fill(&cluster.client(1), 1, 100_000).await;
+        cluster.wait_for_failpoint(0, "beforeCommit", 1).await;
+        fill(&cluster.client(1), 1, 100_000).await;
+        cluster.wait_for_failpoint(0, "beforeCommit", 2).await;
+        let before = commits().await;
+        fill(&cluster.client(1), 500, 100_000).await;
+        cluster.fail_no_more(0, "beforeCommit").await;
+        wait_for("the paused commit", async || {
+            if commits().await > before { Ok(()) } else { Err(format!("{before} commits")) }
+        })
+        .await;
+        tmpfs.resize(800);
+        cluster.wait_serving(0).await;
         drop(cluster);
         drop(tmpfs);
     });

@@ -43,6 +43,16 @@ impl Cluster {
         .await;
     }
 
+    /// Waits until a failpoint has triggered this many `times`.
+    pub async fn wait_for_failpoint(&self, node: Node, point: &str, times: u64) {
+        let (port, path) = (self.members[node].failpoint_port, format!("{point}/count"));
+        wait_for("a failpoint to trigger", async || {
+            let count = ask(port, "GET", &path, "").await.map_err(|error| error.to_string())?;
+            if count.trim().parse().is_ok_and(|it: u64| it >= times) { Ok(()) } else { Err(count) }
+        })
+        .await;
+    }
+
     /// Takes back [`Cluster::fail`]; without effect if the member has died since.
     pub async fn fail_no_more(&self, node: Node, point: &str) {
         ask(self.members[node].failpoint_port, "DELETE", point, "").await.ok();
