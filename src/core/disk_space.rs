@@ -15,6 +15,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::copy_size::Defrag;
 use crate::types::{Index, Uptime};
+use crate::wal::SEGMENT_BYTES;
 
 /// A disk becomes low when its free space falls below this multiple of the reserve.
 const LOW_RESERVES: u64 = 4;
@@ -247,7 +248,9 @@ impl Reserve {
     /// Returns the space that the WAL has to leave during a commit that takes up to `bytes`, with
     /// the margins of [`Reserve::shortfall`]. `None` if the disk is too far from full for that.
     pub fn claim(self, space: Space, bytes: u64) -> Option<u64> {
-        (space.free.saturating_sub(bytes) < self.low()).then(|| bytes + self.on(space) / 8)
+        // However small the reserve is, the WAL may take a segment and a spare one at any moment.
+        let threshold = self.low().max(2 * SEGMENT_BYTES);
+        (space.free.saturating_sub(bytes) < threshold).then(|| bytes + self.on(space) / 8)
     }
 
     /// Whether the file system has to be synced, after commits that take `unsynced` bytes. One that
@@ -500,6 +503,11 @@ mod tests {
             [claim(300, 44), claim(300, 45), claim(0, 1)],
             [None, Some(53 << 20), Some(9 << 20)]
         );
+    }
+
+    #[test]
+    fn a_small_reserve_does_not_expose_a_commit_to_a_new_segment() {
+        assert_eq!(Reserve(8 << 20).claim(disk(10_000, 70), 30 << 20), Some(31 << 20));
     }
 
     #[test]
