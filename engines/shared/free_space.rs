@@ -52,7 +52,7 @@ impl FileSystem {
         // An overlay does not tell which file system lies below it.
         if [XFS_MAGIC, OVERLAY_MAGIC].contains(&(found.f_type as u64)) && !disk.is_copy_on_write {
             // XFS sets blocks aside behind the end of a growing file, up to as many as the file
-            // has. It takes them back before it lets any write fail.
+            // has. It takes them back when it runs out of space.
             let dir = if path.is_dir() { path } else { path.parent().unwrap_or(path) };
             let member = dir.ancestors().take(MEMBER_DEPTH).find(|dir| dir.ends_with(MEMBER));
             let (dir, depth) = member.map_or((dir, 1), |member| (member, MEMBER_DEPTH));

@@ -123,6 +123,8 @@ pub struct Snapshotter {
     recorded: Index,
     /// A large snapshot that waits for `WriteNext`, unless a newer one replaces it.
     next: Option<TakeSnapshot>,
+    /// The writes in a row that have found the disk full.
+    failures: u32,
     /// Whether the disk is low on space, so that only the WAL segments needed for a restart are
     /// kept.
     saves_space: bool,
@@ -150,6 +152,7 @@ impl Snapshotter {
             options,
             recorded,
             next: None,
+            failures: 0,
             saves_space: false,
             metrics,
         }
@@ -161,7 +164,8 @@ impl Snapshotter {
         let record = match result {
             Ok(record) => record,
             Err(SnapError::Io(error)) if error.is_full() && self.options.waits_for_room => {
-                self.shared.wait_for_room(Volume::Data);
+                self.failures = self.failures.saturating_add(1);
+                self.shared.found_disk_full(Volume::Data, self.failures);
                 // A newer snapshot takes the place of this one.
                 self.next.get_or_insert(snapshot);
                 ctx.notify_later(WriteNext, ROOM_POLL);
@@ -169,6 +173,7 @@ impl Snapshotter {
             }
             Err(error) => return self.exit.fail("snapshot", &error),
         };
+        self.failures = 0;
         let index = Index(record.index());
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
         self.wal.do_send(SaveSnapshot(record));

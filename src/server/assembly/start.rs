@@ -338,8 +338,8 @@ impl ActorFactory<'_> {
         if self.reserve().0 > 0 && !blocks_here() {
             self.volumes.protect_commits_from(&mut log);
             let shared = self.shared.clone();
-            log.wait_when_full(move || {
-                shared.wait_for_room(Volume::Wal);
+            log.wait_when_full(move |failures| {
+                shared.found_disk_full(Volume::Wal, failures);
                 std::thread::sleep(ROOM_POLL);
                 !shared.exit.halted() && !shared.disk.is_closing()
             });

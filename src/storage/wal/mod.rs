@@ -198,7 +198,7 @@ pub struct Wal {
 /// See [`Wal::wait_when_full`] and [`Wal::respect`].
 #[derive(Default)]
 struct WhenFull {
-    wait: Option<Box<dyn Fn() -> bool + Send + Sync>>,
+    wait: Option<Box<dyn Fn(u32) -> bool + Send + Sync>>,
     commit_claim: Arc<CommitClaim>,
 }
 
@@ -352,9 +352,10 @@ impl Wal {
         Ok(())
     }
 
-    /// Calls `wait` when a write finds the disk full, and repeats the write if that returns true. A
-    /// failed sync is never repeated, because it may have lost data.
-    pub fn wait_when_full(&mut self, wait: impl Fn() -> bool + Send + Sync + 'static) {
+    /// Calls `wait` when a write finds the disk full, and repeats the write if that returns true.
+    /// It is told how often that write has failed. A failed sync is never repeated, because it may
+    /// have lost data.
+    pub fn wait_when_full(&mut self, wait: impl Fn(u32) -> bool + Send + Sync + 'static) {
         self.when_full.wait = Some(Box::new(wait));
     }
 
@@ -433,10 +434,10 @@ impl Wal {
             let _way = commit_claim.make_way(bytes, free);
             write(is_full)
         };
-        let waits = || wait.as_ref().is_some_and(|wait| wait());
-        let mut outcome = attempt(false);
-        while outcome.as_ref().is_err_and(FileError::is_full) && waits() {
-            outcome = attempt(true);
+        let waits = |failures| wait.as_ref().is_some_and(|wait| wait(failures));
+        let (mut outcome, mut failures) = (attempt(false), 1_u32);
+        while outcome.as_ref().is_err_and(FileError::is_full) && waits(failures) {
+            (outcome, failures) = (attempt(true), failures.saturating_add(1));
         }
         outcome
     }

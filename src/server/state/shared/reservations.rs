@@ -20,6 +20,9 @@ use super::Shared;
 
 /// How often a write that lacks disk space is tried again.
 pub const ROOM_POLL: Duration = Duration::from_millis(100);
+/// This many failures of a write do not yet prove that the disk is full. XFS fails a write while it
+/// cannot take back the blocks that it has set aside for a busy file.
+const PASSING_FAILURES: u32 = 3;
 
 /// The messages to the space manager.
 #[derive(Message)]
@@ -112,9 +115,36 @@ impl Shared {
         async { raised.await.unwrap_or_default() }
     }
 
+    /// Reports that a write has found the disk full for this many `failures` in a row. A member
+    /// that waits may raise NOSPACE for the whole cluster, so the first ones only ask for room.
+    pub fn found_disk_full(&self, volume: Volume, failures: u32) {
+        if failures > PASSING_FAILURES {
+            self.wait_for_room(volume);
+        } else {
+            self.tell_space(SpaceEvent::NeedsRoom(volume));
+        }
+    }
+
     /// Reports that a write waits for space. Repeat this with each try, after [`ROOM_POLL`].
     pub fn wait_for_room(&self, volume: Volume) {
         self.disk.note_waiting(self.now());
         self.tell_space(SpaceEvent::NeedsRoom(volume));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::shared::tests::Bench;
+
+    #[test]
+    fn only_a_write_that_keeps_failing_waits_for_space() {
+        let shared = Bench::new().shared;
+        let waits = [1, 2, 3, 4].map(|failures| {
+            let before = shared.now();
+            shared.found_disk_full(Volume::Wal, failures);
+            shared.disk.is_waiting(before)
+        });
+        assert_eq!(waits, [false, false, false, true]);
     }
 }

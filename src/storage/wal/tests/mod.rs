@@ -454,6 +454,27 @@ fn a_torn_tail_is_cut_off_on_a_full_disk_too() {
 }
 
 #[test]
+fn each_write_that_finds_the_disk_full_counts_its_own_failures() {
+    let (mem, disk) = mem();
+    let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
+    let (healing, (sender, told)) = (mem.clone(), std::sync::mpsc::channel());
+    log.wait_when_full(move |failures| {
+        if failures == 2 {
+            healing.heal();
+        }
+        sender.send(failures).is_ok()
+    });
+    let entries = [entry(1, 1, 600), entry(1, 2, 600)];
+    for entry in entries.chunks(1) {
+        log.append(entry, None).unwrap();
+        mem.fail_from(mem.changes(), Fault::NoSpace);
+        log.sync().unwrap();
+    }
+    assert_eq!(Vec::from_iter(told.try_iter()), [1, 2, 1, 2]);
+    assert_eq!(reopen(&mem.crash(0)).unwrap().1.entries, entries);
+}
+
+#[test]
 fn a_flipped_bit_is_refused_by_file_and_offset_and_nothing_is_changed() {
     let (mem, disk) = mem();
     let mut log = Wal::create_with(disk, dir(), &metadata(), SMALL).unwrap();
