@@ -19,7 +19,7 @@ use crate::kit::scenario::{fill, metric};
 use crate::kit::tmpfs::Tmpfs;
 
 /// Waits until the WAL in the data directory `data` has at most `segments_max` segments.
-async fn wait_for_release(data: &Path, segments_max: usize) {
+pub(super) async fn wait_for_release(data: &Path, segments_max: usize) {
     wait_for("the release of the WAL", async || {
         let files = std::fs::read_dir(data.join("member/wal")).unwrap().flatten();
         let segments = files.filter(|it| it.path().extension() == Some("wal".as_ref())).count();

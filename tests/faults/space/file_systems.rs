@@ -75,7 +75,10 @@ fn blocks_that_xfs_keeps_behind_a_growing_file_are_room() {
             let (client, value) = (cluster.client(0), "v".repeat(20_000));
             let success = Vec::from_iter((0..50).map(|n| op::put(&n.to_string(), &value)));
             let txn = pb::TxnRequest { success, ..Default::default() };
-            while client.txn(txn.clone()).await.is_ok() {}
+            // Writes that outrun the WAL's release fill the disk in earnest, for a moment.
+            while client.txn(txn.clone()).await.is_ok() {
+                super::cluster::wait_for_release(&cluster.members[0].data, 3).await;
+            }
             // The reserve, its file and the WAL take up to 180 of the 600 MiB.
             let size = client.status().await.unwrap().db_size as u64 / MIB;
             assert!(size > 400 && !cluster.has_ended(0), "{engine}: the alarm rose at {size} MiB");
