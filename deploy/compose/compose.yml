@@ -7,7 +7,7 @@
 name: quorate
 
 x-member: &member
-  image: quorate:0.6.0
+  image: quorate:0.7.0
   # No image is published under this name. Remove the next line if you name a registry of yours.
   pull_policy: never
   entrypoint: [quorate]

@@ -21,7 +21,7 @@ spec:
   terminationGracePeriodSeconds: 60
   containers:
   - name: etcd
-    image: quorate:0.6.0
+    image: quorate:0.7.0
     # No image is published under this name. Remove the next line if you name a registry of yours.
     imagePullPolicy: Never
     command:
