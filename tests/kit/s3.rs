@@ -252,7 +252,14 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         store.set_read_timeout(Some(5 * ATTEMPT))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
         store.write_all(&[head.as_bytes(), &body].concat())?;
-        store.read_to_end(&mut reply).map(|_| reply)
+        match store.read_to_end(&mut reply) {
+            // A store that refuses a put without reading its body resets the connection after its
+            // reply. Dropping that reply would fail each repetition of the put as well.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset && !reply.is_empty() => {
+                Ok(reply)
+            }
+            read => read.map(|_| reply),
+        }
     };
     let fault = {
         let state = &mut *state.lock().unwrap();

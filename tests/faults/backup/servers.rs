@@ -1,6 +1,9 @@
 //! Tests backups against real S3 servers, behind a proxy that injects errors, throttling and
 //! truncated responses.
 
+use std::io::{Read, Write};
+use std::net::TcpStream;
+
 use super::{OFTEN, Store, destroy, keys, number, start, write};
 use crate::kit::rig::cluster::Options;
 use crate::kit::rig::{self, wait_for};
@@ -74,4 +77,16 @@ fn minio_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
 fn seaweedfs_with_errors_throttling_and_cut_replies_loses_and_doubles_nothing() {
     needs::require!(Slow, S3Servers);
     rig::run(survives_faults(S3Server::seaweedfs()));
+}
+
+#[test]
+fn the_proxy_passes_on_a_refusal_that_comes_before_the_body_is_read() {
+    needs::require!(Slow, S3Servers);
+    let server = S3Server::seaweedfs();
+    let proxy = S3Proxy::before(&server, 0);
+    let (mut connection, mut reply) = (TcpStream::connect(proxy.address).unwrap(), String::new());
+    let head = "PUT /backups/unsigned HTTP/1.1\r\nHost: x\r\nContent-Length: 12000\r\n\r\n";
+    connection.write_all((head.to_owned() + &"x".repeat(12_000)).as_bytes()).unwrap();
+    connection.read_to_string(&mut reply).unwrap();
+    assert!(reply.starts_with("HTTP/1.1 403"), "{reply:?}");
 }
