@@ -159,7 +159,10 @@ fn rules() -> BTreeMap<&'static str, String> {
     let mut rules = BTreeMap::from([("quorate.yml", own.replace("for: 1h", "for: 10m"))]);
     if let Some(mixin) = peers::mixin() {
         // Its forecast looks four hours ahead.
-        rules.insert("etcd.json", read(&mixin).replace("4*60*60", "4*60"));
+        let mixin = read(&mixin).replace("4*60*60", "4*60");
+        // The test's thread also asks Prometheus, so a slow machine makes fewer than the four
+        // elections that the alert wants within its 15 seconds.
+        rules.insert("etcd.json", mixin.replace("[15m:1m]) >= 4", "[120m:1m]) >= 4"));
     }
     rules
 }
