@@ -175,7 +175,7 @@ impl Prometheus {
     /// Waits until the first series of the answer to `query` is as `what` says.
     pub fn satisfies(&self, query: &str, what: &str, holds: impl Fn(f64) -> bool) {
         wait_for("an answer to the query", || {
-            let series = self.ask(query)?;
+            let series = evaluate(self.api, query)?;
             match series.first() {
                 Some((_, value)) if holds(*value) => Ok(()),
                 _ => Err(format!("{query} is not {what}: {series:?}")),
@@ -184,14 +184,22 @@ impl Prometheus {
     }
 
     /// The answer to `query`: the labels of each series as JSON, and its value.
-    pub fn ask(&self, query: &str) -> Result<Vec<(String, f64)>, String> {
-        let encoded: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
-        let body = fetch(self.api, &format!("/api/v1/query?query={encoded}"));
-        let body = body.map_err(|e| format!("{query}: {e}"))?;
-        let answer: serde_json::Value = serde_json::from_str(&body).map_err(|e| e.to_string())?;
-        let series =
-            answer["data"]["result"].as_array().ok_or_else(|| format!("{query}: {body}"))?;
-        let value = |one: &serde_json::Value| one["value"][1].as_str()?.parse().ok();
-        Ok(series.iter().filter_map(|one| Some((one["metric"].to_string(), value(one)?))).collect())
+    ///
+    /// Another thread waits for it, because the test's thread has to go on making the faults that
+    /// an alert wants within a few seconds.
+    pub async fn ask(&self, query: &str) -> Result<Vec<(String, f64)>, String> {
+        let (api, query) = (self.api, query.to_owned());
+        let answer = tokio::task::spawn_blocking(move || evaluate(api, &query));
+        answer.await.expect("a query does not panic")
     }
+}
+
+fn evaluate(api: SocketAddr, query: &str) -> Result<Vec<(String, f64)>, String> {
+    let encoded: String = form_urlencoded::byte_serialize(query.as_bytes()).collect();
+    let body = fetch(api, &format!("/api/v1/query?query={encoded}"));
+    let body = body.map_err(|e| format!("{query}: {e}"))?;
+    let answer: serde_json::Value = serde_json::from_str(&body).map_err(|e| e.to_string())?;
+    let series = answer["data"]["result"].as_array().ok_or_else(|| format!("{query}: {body}"))?;
+    let value = |one: &serde_json::Value| one["value"][1].as_str()?.parse().ok();
+    Ok(series.iter().filter_map(|one| Some((one["metric"].to_string(), value(one)?))).collect())
 }

@@ -159,10 +159,7 @@ fn rules() -> BTreeMap<&'static str, String> {
     let mut rules = BTreeMap::from([("quorate.yml", own.replace("for: 1h", "for: 10m"))]);
     if let Some(mixin) = peers::mixin() {
         // Its forecast looks four hours ahead.
-        let mixin = read(&mixin).replace("4*60*60", "4*60");
-        // The test's thread also asks Prometheus, so a slow machine makes fewer than the four
-        // elections that the alert wants within its 15 seconds.
-        rules.insert("etcd.json", mixin.replace("[15m:1m]) >= 4", "[120m:1m]) >= 4"));
+        rules.insert("etcd.json", read(&mixin).replace("4*60*60", "4*60"));
     }
     rules
 }
@@ -204,7 +201,7 @@ async fn fires(prometheus: &Prometheus, job: &str, alert: &str) {
     let alerts = format!("ALERTS{{job=\"{job}\",alertname=\"{alert}\",alertstate=\"firing\"}}");
     let query = format!("count_over_time({alerts}[1h])");
     wait_for(&format!("{alert} of {job}"), || async {
-        match prometheus.ask(&query)?.is_empty() {
+        match prometheus.ask(&query).await?.is_empty() {
             true => Err("it has not fired".to_string()),
             false => Ok(()),
         }
@@ -256,8 +253,11 @@ async fn restart(cluster: &mut Cluster, prometheus: &Prometheus, job: &str) {
         cluster.wait_serving(0).await;
         let query = format!("changes(process_start_time_seconds{{job=\"{job}\"}}[1m])");
         wait_for("a scrape after the restart", || async {
-            let seen =
-                prometheus.ask(&query)?.iter().any(|(_, changes)| *changes >= f64::from(restarts));
+            let seen = prometheus
+                .ask(&query)
+                .await?
+                .iter()
+                .any(|(_, changes)| *changes >= f64::from(restarts));
             if seen { Ok(()) } else { Err("the member looks as before".to_string()) }
         })
         .await;
@@ -484,6 +484,11 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
             tokio::task::spawn_local(write(healthy.client(node)));
         }
 
+        // The alert wants four elections in 15 seconds. They come first, because the faults below
+        // keep this thread busy for seconds at a time on a slow machine.
+        let left = lose_majority(&mut down, &prometheus, "etcd-down").await;
+        fail_steadily(&down, left);
+
         tokio::task::spawn_local(lose_backup(gap.client(0), dir.path().join("backup")));
         spoil(&certificate.cert, tls.client, metrics).await;
         disk.fail(0, "walBeforeSync", "sleep(700)").await;
@@ -496,10 +501,6 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         flood(&disk.client(0));
         let (_held, ..) = tokio::join!(
             misbehave(&clients),
-            async {
-                let left = lose_majority(&mut down, &prometheus, "etcd-down").await;
-                fail_steadily(&down, left);
-            },
             restart(&mut memory, &prometheus, "etcd-memory"),
             damage(&mut damaged, &prometheus, "etcd-damage"),
             outrun_engine(&stuck),
@@ -527,7 +528,7 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         let query = format!(
             "count_over_time(ALERTS{{job=\"{HEALTHY}\",alertstate=\"firing\",alertname!~\"{slow}\"}}[1h])"
         );
-        let fired = prometheus.ask(&query).unwrap();
+        let fired = prometheus.ask(&query).await.unwrap();
         assert!(fired.is_empty(), "healthy members have alerts: {fired:?}");
     });
 }
@@ -541,7 +542,7 @@ async fn only_fire(prometheus: &Prometheus, job: &str, expected: &[&str]) {
     let others =
         format!("ALERTS{{job=\"{job}\",alertname=~\"Quorate.*\",alertname!~\"{excused}\"}}");
     wait_for(&format!("no other alert of {job}"), || async {
-        let others = prometheus.ask(&others)?;
+        let others = prometheus.ask(&others).await?;
         if others.is_empty() { Ok(()) } else { Err(format!("{others:?}")) }
     })
     .await;
@@ -555,7 +556,7 @@ fn dead_members_fire_their_own_alerts_and_no_others() {
         let mut cluster = Cluster::start(Program::Quorate, 3, Options::default()).await;
         let prometheus = prometheus(&[("store", cluster.client_ports())].into(), dir.path());
         wait_for("a scrape of each member", || async {
-            let scraped = prometheus.ask("quorate_voters_reachable == 3")?.len();
+            let scraped = prometheus.ask("quorate_voters_reachable == 3").await?.len();
             if scraped == 3 { Ok(()) } else { Err(format!("{scraped} of 3")) }
         })
         .await;
