@@ -251,14 +251,16 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         // test still waits.
         store.set_read_timeout(Some(5 * ATTEMPT))?;
         let head = format!("{}\r\nConnection: close\r\n\r\n", head.trim_end());
-        store.write_all(&[head.as_bytes(), &body].concat())?;
+        let sent = store.write_all(&[head.as_bytes(), &body].concat());
+        // A store that refuses a put without reading its body resets the connection after its
+        // reply, which fails the write of a large body, or else the read. Dropping that reply would
+        // fail each repetition of the put as well.
         match store.read_to_end(&mut reply) {
-            // A store that refuses a put without reading its body resets the connection after its
-            // reply. Dropping that reply would fail each repetition of the put as well.
+            Ok(_) if !reply.is_empty() => Ok(reply),
             Err(error) if error.kind() == io::ErrorKind::ConnectionReset && !reply.is_empty() => {
                 Ok(reply)
             }
-            read => read.map(|_| reply),
+            read => sent.and(read).map(|_| reply),
         }
     };
     let fault = {

@@ -84,9 +84,13 @@ fn the_proxy_passes_on_a_refusal_that_comes_before_the_body_is_read() {
     needs::require!(Slow, S3Servers);
     let server = S3Server::seaweedfs();
     let proxy = S3Proxy::before(&server, 0);
-    let (mut connection, mut reply) = (TcpStream::connect(proxy.address).unwrap(), String::new());
-    let head = "PUT /backups/unsigned HTTP/1.1\r\nHost: x\r\nContent-Length: 12000\r\n\r\n";
-    connection.write_all((head.to_owned() + &"x".repeat(12_000)).as_bytes()).unwrap();
-    connection.read_to_string(&mut reply).unwrap();
-    assert!(reply.starts_with("HTTP/1.1 403"), "{reply:?}");
+    // The smaller body fits into the socket's buffer, and the larger one does not.
+    for size in [12_000, 16_000_000] {
+        let mut connection = TcpStream::connect(proxy.address).unwrap();
+        let head = format!("PUT /backups/unsigned HTTP/1.1\r\nHost: x\r\nContent-Length: {size}");
+        connection.write_all(format!("{head}\r\n\r\n{}", "x".repeat(size)).as_bytes()).unwrap();
+        let mut reply = String::new();
+        connection.read_to_string(&mut reply).unwrap();
+        assert!(reply.starts_with("HTTP/1.1 403"), "{size} bytes: {reply:?}");
+    }
 }
