@@ -282,7 +282,11 @@ impl Shipper {
         if matches!(error, BackupError::Object(_)) {
             let (listed, _) = history.list(&["", SNAPSHOTS, MERGED]).await?;
             let segments = history.segments_after(listed.segment_floor(u64::MAX)).await?;
-            // In a directory store, a history's folder exists briefly before its origin does.
+            // In a directory store, a history's folder exists briefly before its origin does. The
+            // origin may have come since the read above, or may still be missing.
+            if last.is_none() && if_sound(history.origin().await)?.is_some() {
+                return Ok(Unlisted::Sound);
+            }
             if !listed.has_origin
                 && listed.snapshots.is_empty()
                 && segments.is_empty()

@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::VecDeque;
 use std::rc::Rc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -31,6 +32,8 @@ struct Bucket {
     fault: Mutex<Option<(String, Failure)>>,
     /// The delays of the next replies that list the histories.
     delays: Mutex<VecDeque<Duration>>,
+    /// Origins cannot be read until a history's folder is listed, as if they were created then.
+    has_late_origins: AtomicBool,
 }
 
 impl Bucket {
@@ -66,11 +69,17 @@ impl Store for Bucket {
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         self.note(format!("get {name}"))?;
+        if name.ends_with("/origin") && self.has_late_origins.load(Ordering::Relaxed) {
+            return Ok(None);
+        }
         self.objects.get(name).await
     }
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
         self.note(format!("list {folder} after {:020}", 0))?;
+        if !folder.is_empty() {
+            self.has_late_origins.store(false, Ordering::Relaxed);
+        }
         let listing = self.objects.list(folder).await;
         let delay = self.delays.lock().unwrap().pop_front_if(|_| folder.is_empty());
         if let Some(delay) = delay {
@@ -461,4 +470,14 @@ async fn a_late_reply_to_a_listing_begins_no_second_history() {
         tokio::join!(member.run(sleep(3 * MINUTE)), meanwhile);
         assert_eq!(member.bucket.names("/origin").len(), 1, "after {earlier} listings");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_origin_that_comes_after_its_folder_begins_no_second_history() {
+    let member = Member::new();
+    member.run_and_write(1, MINUTE).await;
+    member.bucket.has_late_origins.store(true, Ordering::Relaxed);
+    member.run_and_write(1, MINUTE).await;
+    assert_eq!(member.bucket.names("/origin").len(), 1);
+    assert_eq!(member.bucket.names("/log/").len(), 1, "the second write has to be shipped");
 }
