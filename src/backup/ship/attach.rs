@@ -309,6 +309,8 @@ impl Shipper {
     /// started one.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let first_id = self.first_id();
+        // The listing comes after this read, so it shows a history that a peer began under the ID.
+        let restored_id = self.restored_id().await?;
         let unusable = match self.unlisted_history(found).await? {
             Unlisted::Nothing => None,
             Unlisted::Unusable(unusable) => Some(unusable),
@@ -340,9 +342,7 @@ impl Shipper {
             },
             (None, Some(restored)) => {
                 // If the ID is taken, the same restore command was run on two clusters.
-                if self.store.get(&Name::Origin.of(&restored.history)).await?.is_none() {
-                    id = restored.history.clone();
-                }
+                id = restored_id.unwrap_or(id);
                 (Cause::Restore, Some(restored.parent.clone()))
             }
             (None, None) if recovered.is_some() => {
@@ -421,6 +421,15 @@ impl Shipper {
         }
         self.attach(&Candidate { id, origin, head, segment: None, asked }).await?;
         Ok(true)
+    }
+
+    /// Returns the ID that the restore chose for this cluster's history, unless it is taken.
+    async fn restored_id(&self) -> Result<Option<HistoryId>, BackupError> {
+        let (None, Some(restored)) = (self.attached(), &self.options.restored) else {
+            return Ok(None);
+        };
+        let origin = self.store.get(&Name::Origin.of(&restored.history)).await?;
+        Ok(origin.is_none().then(|| restored.history.clone()))
     }
 
     /// Returns the ID for the cluster's first history. A new leader and followers that stand in for

@@ -11,10 +11,11 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::keys::PrivateKey;
 use quorate_backup::ship::{
-    Options, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+    Options, Restored, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
 };
 use quorate_backup::store::{Failure, Listing, MemoryStore, Store, StoreError};
 use quorate_core::backup::backlog::{AppliedEntry, Backlog};
+use quorate_core::backup::layout::HistoryId;
 use quorate_core::backup::upkeep::Thresholds;
 use quorate_core::backup::{Head, Point};
 use quorate_proto::raftpb;
@@ -457,27 +458,52 @@ async fn a_member_with_an_old_listing_begins_no_second_history() {
 /// A shipper's thread may stall at any of its listings, while another member begins.
 #[tokio::test(start_paused = true)]
 async fn a_late_reply_to_a_listing_begins_no_second_history() {
-    for earlier in 0..3 {
-        let member = Member::new();
-        let delays = std::iter::repeat_n(Duration::ZERO, earlier).chain([MINUTE]);
-        member.bucket.delays.lock().unwrap().extend(delays);
-        member.write(1, Duration::ZERO).await;
-        let meanwhile = async {
-            sleep(MINUTE / 6).await;
-            assert!(member.bucket.delays.lock().unwrap().is_empty());
-            member.run_and_write(1, MINUTE / 6).await;
-        };
-        tokio::join!(member.run(sleep(3 * MINUTE)), meanwhile);
-        assert_eq!(member.bucket.names("/origin").len(), 1, "after {earlier} listings");
+    let restored = Restored { history: HistoryId::new(DAY_MS, 1), parent: HistoryId::new(0, 1) };
+    // Only the longer delay ends in another minute, which has another first ID.
+    for (restored, delay) in [(None, MINUTE), (None, MINUTE / 2), (Some(restored), MINUTE / 2)] {
+        for earlier in 0..3 {
+            let mut member = Member::new();
+            member.options.restored = restored.clone();
+            let delays = std::iter::repeat_n(Duration::ZERO, earlier).chain([delay]);
+            member.bucket.delays.lock().unwrap().extend(delays);
+            member.write(1, Duration::ZERO).await;
+            let meanwhile = async {
+                sleep(MINUTE / 6).await;
+                assert!(member.bucket.delays.lock().unwrap().is_empty());
+                member.run_and_write(1, MINUTE / 6).await;
+            };
+            tokio::join!(member.run(sleep(3 * MINUTE)), meanwhile);
+            let origins = member.bucket.names("/origin").len();
+            assert_eq!(origins, 1, "{delay:?} after {earlier} listings, with {restored:?}");
+        }
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn two_clusters_of_one_restore_command_have_a_history_each() {
+    let mut first = Member::new();
+    let history = HistoryId::new(DAY_MS, 1);
+    first.options.restored =
+        Some(Restored { history: history.clone(), parent: HistoryId::new(0, 1) });
+    let options = Options { cluster: 2, ..first.options.clone() };
+    let second = Member { bucket: first.bucket.clone(), options, ..Member::new() };
+    first.run_and_write(1, MINUTE).await;
+    assert_eq!(first.bucket.names("/origin"), [format!("{history}/origin")]);
+    second.run_and_write(1, MINUTE).await;
+    assert_eq!(first.bucket.names("/origin").len(), 2);
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_origin_that_comes_after_its_folder_begins_no_second_history() {
     let member = Member::new();
     member.run_and_write(1, MINUTE).await;
+    let origins = member.bucket.names("/origin");
+    member.bucket.take("", "");
     member.bucket.has_late_origins.store(true, Ordering::Relaxed);
     member.run_and_write(1, MINUTE).await;
-    assert_eq!(member.bucket.names("/origin").len(), 1);
+    // The origin was missing in both searches for candidates, and in the last look before a begin.
+    let requests = member.bucket.take("", origins[0].trim_end_matches("/origin"));
+    assert_eq!(requests.iter().position(|it| it.starts_with("list")), Some(3), "{requests:?}");
+    assert_eq!(member.bucket.names("/origin"), origins);
     assert_eq!(member.bucket.names("/log/").len(), 1, "the second write has to be shipped");
 }
