@@ -3,7 +3,7 @@
 use std::fs;
 
 use super::{str, text, utl};
-use crate::kit::process::{Daemon, Setup, http};
+use crate::kit::process::{Daemon, Setup, http, snapshot_files};
 
 const V2: &str = "--enable-v2";
 
@@ -25,11 +25,7 @@ fn stopped(engine: &str) -> (Setup, u64) {
     let mut daemon = setup.start();
     set(&setup, "first");
     let snapshots = setup.member_dir().join("snap");
-    let has_snapshot = || {
-        let mut names = snapshots.read_dir().unwrap().map(|it| it.unwrap().path());
-        names.any(|path| path.extension().is_some_and(|it| it == "snap"))
-    };
-    for n in (0..).take_while(|_| !has_snapshot()) {
+    for n in (0..).take_while(|_| snapshot_files(&snapshots).is_empty()) {
         set(&setup, &format!("filler/{n}"));
     }
     daemon.stop();

@@ -10,7 +10,7 @@ use quorate_proto::raftpb;
 use super::member::{Call, Member, Program};
 use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::peers::release;
-use crate::kit::process::binary;
+use crate::kit::process::{binary, snapshot_files};
 
 /// The whole tree, without the seconds that are left of a TTL.
 fn tree(member: &Member) -> String {
@@ -174,11 +174,7 @@ fn keys_are_kept_while_the_api_is_switched_off() {
 
 /// The `.snap` files of a member, from the newest on.
 fn snapshots(member: &Member) -> Vec<PathBuf> {
-    let files = std::fs::read_dir(member.dir.join("data/member/snap")).unwrap();
-    let files = files.map(|file| file.unwrap().path());
-    let mut files: Vec<_> =
-        files.filter(|path| path.extension() == Some("snap".as_ref())).collect();
-    files.sort();
+    let mut files = snapshot_files(&member.dir.join("data/member/snap"));
     files.reverse();
     files
 }

@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use seeded::{Random, env_number};
 
-use crate::kit::process::{Client, Setup, TIMEOUT, copy_dir, files, runtime};
+use crate::kit::process::{Client, Setup, TIMEOUT, copy_dir, runtime, snapshot_files};
 
 /// Clients that write at the same time, each to keys of its own.
 const CLIENTS: usize = 4;
@@ -421,10 +421,7 @@ fn a_restart_works_from_a_snapshot_when_the_log_before_it_is_gone() {
     daemon.kill();
 
     let daemon = setup.start();
-    let snapshots: Vec<_> = files(&setup.member_dir().join("snap"))
-        .into_keys()
-        .filter(|name| name.extension().is_some_and(|ending| ending == "snap"))
-        .collect();
+    let snapshots = snapshot_files(&setup.member_dir().join("snap"));
     assert!((1..=2).contains(&snapshots.len()), "{snapshots:?}");
     runtime.block_on(async {
         let client = daemon.client();

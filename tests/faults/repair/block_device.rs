@@ -15,7 +15,7 @@ use quorate_storage::wal;
 
 use super::faults;
 use super::scrub::{FOUND, scrubbed};
-use crate::kit::process::{Setup, runtime};
+use crate::kit::process::{Setup, runtime, snapshot_files};
 use crate::kit::tmpfs::Tmpfs;
 
 /// The rows of a filled engine. Linux caches its files in folios of up to 2 MiB.
@@ -258,7 +258,7 @@ fn damage_to_the_wal_and_to_a_snapshot_file_is_found() {
         assert_eq!(damaged.len(), 1, "{kind:?}: {damaged:?}");
 
         let snapshots = SnapDir::at(Arc::new(OsDisk), &setup.member_dir().join("snap"));
-        let file = faults::named(snapshots.dir(), "snap").pop().unwrap();
+        let file = snapshot_files(snapshots.dir()).pop().unwrap();
         disk.flip_on_device(&file, std::fs::read(&file).unwrap().len() as u64 / 2);
         let damaged = snapshots.scrub(None, &mut unpaced).unwrap();
         assert_eq!(damaged.len(), 1, "{kind:?}: {damaged:?}");

@@ -12,6 +12,7 @@ use self::Target::*;
 use super::faults::{self, engine_files, find, wal_files};
 use super::table::{self, ENGINES, Row, Subject, put_key};
 use super::{A, B, DAMAGED, ctl, direct, fill, restart_with, utl_check};
+use crate::kit::process::snapshot_files;
 use crate::kit::rig::cluster::{Cluster, Initial};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::wait_for;
@@ -149,8 +150,7 @@ impl Target {
         };
         let entry = |back| find(&wal_files(member), put_key(subject.puts - back).as_bytes());
         let middle = |path: PathBuf| (path.clone(), faults::length(&path) / 2);
-        let snapshot =
-            || middle(faults::named(&member.data.join("member/snap"), "snap").pop().unwrap());
+        let snapshot = || middle(snapshot_files(&member.data.join("member/snap")).pop().unwrap());
         match self {
             SmallValue | FjallTable | ValueBehindSavedIndex => in_engine(b"value-0150", 9),
             Key => in_engine(b"key-0150", 7),

@@ -38,7 +38,7 @@ fn tail(setup: &Setup) -> PathBuf {
 }
 
 fn snapshot(setup: &Setup) -> PathBuf {
-    faults::named(&setup.member_dir().join("snap"), "snap").pop().unwrap()
+    process::snapshot_files(&setup.member_dir().join("snap")).pop().unwrap()
 }
 
 /// Damages an idle member in each way, and kills it after each repair. Returns the number of its

@@ -7,10 +7,12 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::path::PathBuf;
 
 use super::doctor::doctor;
 use super::{ROOT, ctl, enable_auth, etcd, must, restore, start, wait_for_version};
 use crate::faults::cluster::takeover::exchange;
+use crate::kit::process::snapshot_files;
 use crate::kit::record::{Load, Recorder};
 use crate::kit::rig;
 use crate::kit::rig::cluster::Cluster;
@@ -23,10 +25,8 @@ fn assert_guarded(port: u16) {
     assert!(String::from_utf8_lossy(&output.stderr).contains("duplicate key"), "{output:?}");
 }
 
-fn newest_raft_snapshot(cluster: &Cluster, node: usize) -> Option<String> {
-    let files = cluster.members[node].data.join("member/snap").read_dir().unwrap();
-    let names = files.map(|file| file.unwrap().file_name().into_string().unwrap());
-    names.filter(|name| name.ends_with(".snap")).max()
+fn newest_raft_snapshot(cluster: &Cluster, node: usize) -> Option<PathBuf> {
+    snapshot_files(&cluster.members[node].data.join("member/snap")).pop()
 }
 
 /// Only the first member holds the version, and the last one leads.
@@ -58,7 +58,8 @@ async fn there_and_back(release: &str, members: usize) {
     recorder.progress(200).await;
     // The recorder judges by the whole history, so the compaction comes after it.
     recorder.verify(&cluster, &all).await;
-    assert!(newest_raft_snapshot(&cluster, 0) > before);
+    let after = newest_raft_snapshot(&cluster, 0);
+    assert!(after > before, "{after:?} is not newer than {before:?}");
     let client = cluster.client(last);
     client.compact(client.revision().await.unwrap()).await.unwrap();
     assert_guarded(ports[last]);
