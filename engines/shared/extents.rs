@@ -18,6 +18,9 @@ const CHUNK_BYTES: u64 = 1 << 20;
 /// Rewrites begin below the first of these amounts of free space, and end at the second.
 const BEGIN_BYTES: u64 = 48 << 20;
 const END_BYTES: u64 = 80 << 20;
+/// Below this, each round of writes becomes an extent of its own. The first rewrite needs room for
+/// a whole extent before it frees any.
+const SMALL_EXTENTS_BYTES: u64 = 256 << 20;
 /// The first rewrite takes space before it frees any, and this much has to remain for the WAL and
 /// for commits.
 const FREE_BYTES_MIN: u64 = 12 << 20;
@@ -26,8 +29,8 @@ const FREE_BYTES_MIN: u64 = 12 << 20;
 const ALIGNED_FREE_BYTES_MIN: u64 = 3 << 20;
 /// They have met blocks that a snapshot shares if the disk loses this much meanwhile.
 const LOSS_BYTES_MAX: u64 = 3 << 20;
-/// The writes after which the disk is measured again.
-const ROUND_BYTES: u64 = 2 << 20;
+/// The writes after which the disk is measured again. A single write should not be much larger.
+pub const ROUND_BYTES: u64 = 2 << 20;
 
 /// Releases the old blocks of one file. Nothing else may write to that file during a call.
 #[derive(Default, Debug)]
@@ -59,6 +62,9 @@ impl ExtentRewriter {
     /// disk has no room for that, as when a snapshot shares the old blocks.
     pub fn end_round(&mut self, file: &File) -> io::Result<bool> {
         let free = measure(file)?.free_bytes;
+        if free < SMALL_EXTENTS_BYTES {
+            file.sync_data()?;
+        }
         self.unreleased += std::mem::take(&mut self.written);
         if !self.is_aligned || free >= END_BYTES {
             *self = ExtentRewriter::default();

@@ -27,7 +27,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes};
 use engine_api::{Batch, Durability, EngineError, Op, Table};
-use engine_shared::extents::ExtentRewriter;
+use engine_shared::extents::{ExtentRewriter, ROUND_BYTES};
 use engine_shared::refresh::FOLIO_BYTES_MAX;
 
 use crate::check::{self, CheckStats, PageSet};
@@ -464,7 +464,8 @@ impl Committer {
         let mut run: Vec<&[u8]> = Vec::new();
         let (mut start, mut end) = (0, 0);
         for (id, page) in &pages {
-            if *id != end && !run.is_empty() {
+            let is_long = (end - start) * page_bytes as u64 >= ROUND_BYTES;
+            if (*id != end || is_long) && !run.is_empty() {
                 self.write_run(&run, start)?;
                 run.clear();
             }

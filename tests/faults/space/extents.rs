@@ -88,6 +88,32 @@ fn redb_compacts_on_btrfs_without_filling_it() {
     compacts_without_filling_the_disk("redb");
 }
 
+/// The tombstones of a large delete are one commit. As one extent, they could not be written again
+/// with less free space than their own size.
+#[test]
+fn bbolt_shrinks_on_btrfs_after_a_commit_larger_than_the_free_space() {
+    needs::require!(Slow);
+    let temp = tempfile::tempdir().unwrap();
+    let dir = temp.path();
+    let Some(_disk) = Tmpfs::mount_btrfs(dir, 300) else { return };
+    let kind = quorate::engines::find("bbolt").unwrap();
+    let engine = kind.open(&dir.join("engine"), &Options::defaults(kind.about)).unwrap();
+    let commit = |batch: Batch| Engine::commit(&*engine, &batch, Durability::Durable).unwrap();
+    let key = |n: u64| n.to_be_bytes().to_vec();
+    for rows in [0..4000, 4000..8000, 8000..48_000] {
+        let mut batch = Batch::default();
+        rows.for_each(|n| batch.put(Table::Key, key(n), vec![7; 900]));
+        commit(batch);
+    }
+    let mut batch = Batch::default();
+    (0..8000).for_each(|n| batch.delete(Table::Key, key(n)));
+    commit(batch);
+    settled(dir);
+    take_space(&dir.join("other"), 38 * MIB);
+    let shrunk = engine.shrink(false).unwrap();
+    assert!(shrunk.after + 6 * MIB < shrunk.before, "{shrunk:?}");
+}
+
 /// The next commit would count on that space, and the member would exit on a full disk.
 #[test]
 fn the_free_space_of_btrfs_shows_what_deletes_have_taken() {
