@@ -309,7 +309,8 @@ impl Shipper {
     /// started one.
     async fn begin(&self, found: &[Candidate]) -> Result<bool, BackupError> {
         let first_id = self.first_id();
-        // The listing comes after this read, so it shows a history that a peer began under the ID.
+        // If a peer has just taken this ID, the listing below finds its history, unless a newer one
+        // is in the store.
         let restored_id = self.restored_id().await?;
         let unusable = match self.unlisted_history(found).await? {
             Unlisted::Nothing => None,
