@@ -355,9 +355,10 @@ bootstrap-defrag-threshold-megabytes: 0
 # Only a start with data reads this key. Leave it out again afterwards.
 # Risk: members that still run form a cluster of their own with the same identity; stop them first.
 force-new-cluster: false
-# With force-new-cluster, raise the revision by this much and mark all below as compacted. Use 1000000000.
+# With force-new-cluster, raise the revision by this much and mark all below as compacted. Without this key, the
+# amount is 1000000000, or 0 for a cluster that already has one voter.
 # Risk: with 0, the revision may fall, and watchers keep values that the cluster has lost.
-force-new-cluster-bump-amount: 0
+# force-new-cluster-bump-amount: 1000000000
 
 # Skip every fsync, also of the WAL. Risk: a crash of the machine loses acknowledged writes. For tests only.
 unsafe-no-fsync: false

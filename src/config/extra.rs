@@ -25,7 +25,8 @@ pub struct Extra {
     pub(crate) backup_check_interval_text: String,
     /// The bytes per day that the checks may download to verify checksums.
     pub backup_check_bytes: u64,
-    /// How far `--force-new-cluster` raises the revision.
+    /// How far `--force-new-cluster` raises the revision. 0 selects the default, unless a flag, a
+    /// variable or a key has set it.
     pub force_new_cluster_bump_amount: u64,
     /// The Kubernetes ConfigMap that records that the cluster has been founded. Empty for none.
     pub founding_record: String,
@@ -55,6 +56,8 @@ pub struct Extra {
     pub(crate) enable_console: bool,
     /// Whether `enable-console` was set although other machines can reach the member.
     pub(crate) console_beyond_loopback: bool,
+    /// Whether `force-new-cluster-bump-amount` was set to 0.
+    pub(crate) keeps_revision: bool,
     pub(crate) auto_repair: bool,
     #[doc(hidden)]
     pub scrub_interval: Duration,
@@ -104,6 +107,7 @@ impl Default for Extra {
             wal_direct_io: true,
             enable_console: true,
             console_beyond_loopback: false,
+            keeps_revision: false,
             auto_repair: true,
             scrub_interval: Duration::from_hours(24),
             compare_interval: Duration::from_hours(1),

@@ -11,7 +11,7 @@ use std::path::Path;
 use serde_json::{Map, Value};
 
 use super::error::ConfigError;
-use super::flags::{FILE_ONLY, FLAGS, Flag, Group};
+use super::flags::{BUMP_AMOUNT, FILE_ONLY, FLAGS, Flag, Group};
 use super::hold::{self, Misspelling};
 use super::load::{Sources, negative_duration};
 use super::notice::Notice;
@@ -98,9 +98,9 @@ pub(super) fn parse(
         })?;
         if let Some(flag) = setting.flag {
             // A key without a value must neither open the console to the network, nor override the
-            // defaults of `--under-deployer`.
+            // defaults of `--under-deployer`, nor keep the revision after a recovery.
             let needs_value =
-                ["enable-console", hold::FLAG, deployer::FLAG, deployer::REPAIR_EMPTY];
+                ["enable-console", hold::FLAG, deployer::FLAG, deployer::REPAIR_EMPTY, BUMP_AMOUNT];
             if !needs_value.contains(&flag) || !value.is_null() {
                 sources.set.insert(flag);
             }

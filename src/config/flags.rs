@@ -186,6 +186,9 @@ pub const FILE_ONLY: &[FileOnly] = &[
     },
 ];
 
+/// The flag whose default depends on the number of voters, so that a given 0 differs from none.
+pub(crate) const BUMP_AMOUNT: &str = "force-new-cluster-bump-amount";
+
 const CLUSTER_STATES: &[&str] = &["new", "existing"];
 const FALLBACKS: &[&str] = &["exit", "proxy"];
 const PROXY_MODES: &[&str] = &["off", "readonly", "on"];
@@ -326,7 +329,7 @@ pub const FLAGS: &[Flag] = &[
     flag("downgrade-check-time", Group::Checks, Key::Same, |c| Slot::Duration(&mut c.cluster.downgrade_check_time), "Time between checks whether a downgrade is complete; 0 never checks."),
     flag("bootstrap-defrag-threshold-megabytes", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.storage.bootstrap_defrag_threshold_mib), "Defragment at startup if this many MiB are free in the backend; 0 never does."),
     flag("force-new-cluster", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.cluster.force_new), "Turn this member into a single-node cluster, and keep its data. Unsafe."),
-    flag("force-new-cluster-bump-amount", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.extra_mut().force_new_cluster_bump_amount), "With --force-new-cluster, raise the revision by this much and mark all below as compacted, so that watchers list again. Use 1000000000; 0 keeps the revision."),
+    flag("force-new-cluster-bump-amount", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.extra_mut().force_new_cluster_bump_amount), "With --force-new-cluster, raise the revision by this much and mark all below as compacted, so that watchers list again. If this is not set, the amount is 1000000000, or 0 for a cluster that already has one voter. Setting it to 0 keeps the revision."),
     flag("unsafe-no-fsync", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.storage.unsafe_no_fsync), "Skip every fsync, also of the WAL. A crash of the machine loses acknowledged writes."),
     flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; every other flag and variable is then ignored."),
     flag("version", Group::Process, Key::None, |c| Slot::Bool(&mut c.given.version), "Print the version and exit."),

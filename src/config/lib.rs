@@ -126,6 +126,13 @@ impl Config {
         })
     }
 
+    /// How far `--force-new-cluster` raises the revision, if an amount was given.
+    #[doc(hidden)]
+    pub fn bump_amount(&self) -> Option<u64> {
+        let amount = self.extra().force_new_cluster_bump_amount;
+        (amount > 0 || self.extra().keeps_revision).then_some(amount)
+    }
+
     /// Whether damaged or lost data is replaced by a copy from a peer.
     pub fn auto_repair(&self) -> bool {
         self.extra().auto_repair

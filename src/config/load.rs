@@ -108,6 +108,8 @@ fn load_with(
     deployer::apply_defaults(&mut config, sources);
     config.extra_mut().console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
+    config.extra_mut().keeps_revision = sources.set.contains(flags::BUMP_AMOUNT)
+        && config.extra().force_new_cluster_bump_amount == 0;
     sources.renamed.apply(&mut config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {
         if sources.set.contains(flag) {

@@ -298,6 +298,21 @@ fn direct_io_is_switched_off_by_flag_variable_or_key() {
 }
 
 #[test]
+fn a_bump_amount_of_0_differs_from_none() {
+    assert_eq!(flags(&[]).bump_amount(), None);
+    assert_eq!(served(file("force-new-cluster-bump-amount:")).0.bump_amount(), None);
+    for amount in [0, 7] {
+        for config in [
+            flags(&[&format!("--force-new-cluster-bump-amount={amount}")]),
+            served(load(&[], &[("ETCD_FORCE_NEW_CLUSTER_BUMP_AMOUNT", &amount.to_string())])).0,
+            served(file(&format!("force-new-cluster-bump-amount: {amount}"))).0,
+        ] {
+            assert_eq!(config.bump_amount(), Some(amount));
+        }
+    }
+}
+
+#[test]
 fn the_member_list_is_opened_by_flag_variable_or_key() {
     assert!(!flags(&[]).extra().member_list_without_login);
     for config in [
@@ -1073,9 +1088,10 @@ fn single_lists_every_supported_key_with_its_default() {
     assert_eq!(config, Config::default());
     // Without effect on a member that this release can serve; the engine, which a sample must not
     // force upon a directory that holds another one; and what has another default with a certain
-    // kind of discovery, or other listen URLs.
+    // kind of discovery, other listen URLs, or another number of voters.
     let idle = |flag: &Flag| {
         matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console")
+            || flag.name == "force-new-cluster-bump-amount"
     };
     let in_files_alone = FILE_ONLY.iter().map(|only| only.key);
     let supported: BTreeSet<String> = FLAGS
