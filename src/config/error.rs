@@ -172,6 +172,7 @@ pub enum ConfigError {
     Retention(String),
     #[error("auth: invalid auth options: --auth-token: {0}")]
     AuthToken(String),
+    /// No longer returned. The variant stays for programs that name it.
     #[error("--{flag} must be >0 (set to {value})")]
     NotPositive { flag: &'static str, value: i64 },
     #[error("--{flag} must name at least one URL")]

@@ -40,6 +40,9 @@ macro_rules! gates {
     };
 }
 
+/// A gate of etcd 3.8. It is accepted without effect, because Quorate always defragments online.
+const NON_BLOCKING_DEFRAG: &str = "NonBlockingDefrag";
+
 /// The maturity of a feature.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Stage {
@@ -142,6 +145,9 @@ impl FeatureGates {
                      invalid syntax"
                 )
             })?;
+            if name == NON_BLOCKING_DEFRAG {
+                continue;
+            }
             let gate = Gate::from_name(name)
                 .ok_or_else(|| format!("unrecognized feature gate: {name}"))?;
             named.push((gate, on));

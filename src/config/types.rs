@@ -109,20 +109,17 @@ pub enum Retention {
 impl Retention {
     /// Parses a retention. An integer means hours or revisions, depending on `mode`. Anything else
     /// is a duration, whose nanoseconds are the number of revisions in revision mode, as in etcd. 0
-    /// disables compaction.
+    /// disables compaction, and so does a time that is negative or too long for a duration.
     pub fn parse(mode: CompactionMode, text: &str) -> Result<Self, String> {
         let number = match text.parse::<i64>() {
             Ok(number @ 0..) => match mode {
                 CompactionMode::Revision => number,
-                CompactionMode::Periodic => number
-                    .checked_mul(3_600_000_000_000)
-                    .ok_or_else(|| format!("{text} hours are more than a duration can hold"))?,
+                CompactionMode::Periodic => number.checked_mul(3_600_000_000_000).unwrap_or(0),
             },
             _ => duration::parse(text)?.0,
         };
         match (mode, number) {
-            (_, 0) => Ok(Retention::Off),
-            (_, ..0) => Err(format!("{text} is negative")),
+            (_, ..=0) => Ok(Retention::Off),
             (CompactionMode::Periodic, _) => {
                 Ok(Retention::Period(Duration::from_nanos(number.unsigned_abs())))
             }
@@ -255,7 +252,7 @@ impl AuthToken {
                     return Err(format!("unknown sign-method {sign_method:?}"));
                 }
                 let ttl = match option("ttl") {
-                    None => Duration::from_secs(300),
+                    None | Some("") => Duration::from_secs(300),
                     Some(text) => match duration::parse(text)?.to_std() {
                         Some(ttl) if !ttl.is_zero() => ttl,
                         _ => return Err(format!("ttl must be >0 (set to {text})")),
@@ -291,6 +288,8 @@ mod tests {
         for (mode, text, retention) in [
             (Periodic, "0", Retention::Off),
             (Periodic, "0s", Retention::Off),
+            (Periodic, "-5m", Retention::Off),
+            (Periodic, "9223372036854775807", Retention::Off),
             (Periodic, "2", Retention::Period(2 * hour)),
             (Periodic, "90m", Retention::Period(hour + hour / 2)),
             (Revision, "1000", Retention::Revisions(1000)),
@@ -298,7 +297,7 @@ mod tests {
         ] {
             assert_eq!(Retention::parse(mode, text), Ok(retention), "{text}");
         }
-        for text in ["", "-1", "-5m", "x", "9223372036854775807", "99999999999999999999"] {
+        for text in ["", "-1", "x", "99999999999999999999"] {
             assert!(Retention::parse(Periodic, text).is_err(), "{text}");
         }
     }

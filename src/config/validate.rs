@@ -9,6 +9,7 @@ use std::time::Duration;
 use engine_api::Options;
 use quorate_client::Endpoint;
 use quorate_flags::value::{list, or_default};
+use serde_json::{Map, Value};
 
 use quorate_core::admission::MemoryPlan;
 use quorate_core::repair::bump;
@@ -161,7 +162,10 @@ fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigE
             "/dev/null" => LogOutput::Null,
             "systemd/journal" => LogOutput::Journal,
             "" => return Err(ConfigError::EmptyOutput),
-            path => LogOutput::File(PathBuf::from(path)),
+            word => {
+                let url = word.strip_prefix("file://").map(|it| it.trim_start_matches("localhost"));
+                LogOutput::File(PathBuf::from(url.unwrap_or(word)))
+            }
         });
     }
     if outputs.contains(&LogOutput::Journal) && words.len() > 1 {
@@ -177,6 +181,7 @@ fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigE
     };
     let level = match &*config.given.log_level.to_lowercase() {
         "" => Some(LogLevel::Info),
+        "warning" => Some(LogLevel::Warn),
         word => LogLevel::from_name(word),
     };
     config.log.outputs = outputs.into_iter().collect();
@@ -195,7 +200,13 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
     if files > 1 || (files == 0 && outputs.len() == 1) {
         return Err(ConfigError::RotationOutput);
     }
-    serde_json::from_str(&config.given.log_rotation_json).map_err(|error| {
+    // Go ignores the case of a name and a value of null. A negative limit is none.
+    let as_go_reads = |fields: Map<String, Value>| {
+        let is_set = |value: &Value| !value.is_null() && value.as_i64().is_none_or(|it| it >= 0);
+        let set = fields.into_iter().filter(|(_, value)| is_set(value));
+        serde_json::from_value(set.map(|(name, value)| (name.to_lowercase(), value)).collect())
+    };
+    serde_json::from_str(&config.given.log_rotation_json).and_then(as_go_reads).map_err(|error| {
         match error.classify() {
             serde_json::error::Category::Syntax => ConfigError::RotationSyntax(error),
             serde_json::error::Category::Data => ConfigError::RotationValue(error),
@@ -393,7 +404,8 @@ pub(super) fn resolve(
             engine
         }
     };
-    defaults_for_zero(config, &mut sources.notices)
+    defaults_for_zero(config, &mut sources.notices);
+    Ok(())
 }
 
 /// Derives the advertised URLs and the initial cluster if they are not set. A member that listens
@@ -448,7 +460,7 @@ pub fn parse_initial(text: &str) -> Result<BTreeMap<String, Vec<Url>>, UrlError>
     Ok(members)
 }
 
-fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
+fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) {
     let default = Config::default();
     let or = |value: &mut u64, default| *value = or_default(*value, default);
     let or_time = |value: &mut Duration, default| *value = or_default(*value, default);
@@ -468,13 +480,10 @@ fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(
     if config.storage.freelist_type != "array" {
         config.storage.freelist_type = default.storage.freelist_type;
     }
-    config.storage.batch_limit =
-        positive("backend-batch-limit", config.given.batch_limit, default.storage.batch_limit)?;
-    config.compaction.batch_limit = positive(
-        "compaction-batch-limit",
-        config.given.compaction_batch_limit,
-        default.compaction.batch_limit,
-    )?;
+    let positive = |value: i64, default| or_default(value.max(0).unsigned_abs(), default);
+    config.storage.batch_limit = positive(config.given.batch_limit, default.storage.batch_limit);
+    config.compaction.batch_limit =
+        positive(config.given.compaction_batch_limit, default.compaction.batch_limit);
 
     let least = Duration::from_millis(100);
     if config.watch.progress_notify_interval < least {
@@ -512,15 +521,6 @@ fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(
         notices.push(Notice::MetricsUnknown { given: config.given.metrics.clone() });
         MetricsDetail::Basic
     });
-    Ok(())
-}
-
-/// Returns `value`, or `default` if it is 0. Fails if it is negative.
-fn positive(flag: &'static str, value: i64, default: u64) -> Result<u64, ConfigError> {
-    match value {
-        0 => Ok(default),
-        _ => u64::try_from(value).map_err(|_| ConfigError::NotPositive { flag, value }),
-    }
 }
 
 impl Config {

@@ -102,7 +102,7 @@ fn the_page_of_flags_is_current() {
         let flags = FLAGS.iter().filter(|flag| flag.group == group);
         page += &table(["flag", "type", "default", "description"], flags.map(flag_row));
     }
-    page += "\n## Feature gates\n\nThe names for `--feature-gates`, which are etcd's.\n";
+    page += "\n## Feature gates\n\nThe names for `--feature-gates`, which are etcd's. `NonBlockingDefrag` is accepted without effect, because Quorate always defragments online.\n";
     let gates = Gate::ALL.iter().map(|gate| {
         [code([gate.name()]), gate.stage().label().to_lowercase(), gate.default().to_string()]
     });

@@ -734,7 +734,6 @@ fn rules_are_told_in_the_words_of_etcd() {
             "cannot bind both --listen-client-urls and --listen-client-http-urls on the same url http://localhost:2379",
         ),
         (&["--auth-token=jwt"], "auth: invalid auth options: --auth-token: jwt needs sign-method"),
-        (&["--backend-batch-limit=-1"], "--backend-batch-limit must be >0 (set to -1)"),
         (
             &["--auth-token=jwt,sign-method=none"],
             r#"auth: invalid auth options: --auth-token: unknown sign-method "none""#,
