@@ -534,6 +534,10 @@ quorate:
   # Risk: with true, whoever reaches the client port learns the names, IDs and URLs of the members.
   member-list-without-login: false
 
+  # Serve the status to any client while authentication is on (docs/operations/migration.md).
+  # Risk: with true, whoever reaches the client port learns the version, the revision, the sizes and the alarms.
+  status-without-login: false
+
   # Let gRPC clients of `proxy` act as the user that the proxy's certificate names (docs/proxies.md).
   # Risk: with true, whoever reaches the proxy has that user's rights, without a login.
   proxy-allow-cert-common-name: false

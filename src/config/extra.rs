@@ -40,6 +40,8 @@ pub struct Extra {
     pub proxy_allow_cert_common_name: bool,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
     pub recheck_watches: bool,
+    /// Whether any client may ask for the status while authentication is on.
+    pub status_without_login: bool,
     /// Whether a deployer for etcd manages the member, which changes some defaults.
     pub under_deployer: bool,
     /// Whether the program was started under the name `etcd`. The command line sets this field.
@@ -100,6 +102,7 @@ impl Default for Extra {
             member_list_without_login: false,
             proxy_allow_cert_common_name: false,
             recheck_watches: true,
+            status_without_login: false,
             under_deployer: false,
             is_called_etcd: false,
             warnings: Vec::new(),

@@ -5,7 +5,7 @@ use quorate_config::{AuthToken, Config};
 use quorate_core::apply::StateMachine;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::{Version, server_version};
-use quorate_core::etcd_changes::{CHANGES, Change, MEMBER_LIST, Scope};
+use quorate_core::etcd_changes::{CHANGES, Change, MEMBER_LIST, STATUS, Scope};
 
 use crate::settings::Invocation;
 
@@ -81,9 +81,15 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
 
 /// The warnings for the clients of `release`. Without `config`, the defaults count.
 pub fn for_clients(release: Version, config: Option<&Config>, has_auth: bool) -> Vec<String> {
-    let is_list_open = config.is_some_and(|it| it.extra().member_list_without_login);
+    let is_taken_back = |id: &str| {
+        config.map(Config::extra).is_some_and(|extra| match id {
+            MEMBER_LIST => extra.member_list_without_login,
+            STATUS => extra.status_without_login,
+            _ => false,
+        })
+    };
     let applies = |change: &&Change| match change.scope {
-        _ if !change.is_later_than(release) || change.id == MEMBER_LIST && is_list_open => false,
+        _ if !change.is_later_than(release) || is_taken_back(change.id) => false,
         Scope::All => true,
         Scope::Auth => has_auth,
         Scope::Json => config.is_none_or(|it| it.listen.grpc_gateway),
@@ -108,5 +114,8 @@ mod tests {
         config.listen.grpc_gateway = false;
         assert!(!warns(&config, true, "Patroni") && !warns(&config, true, "JSON"));
         assert!(warns(&config, true, "compaction"));
+        assert!(warns(&config, true, "--status-without-login"));
+        config.extra_mut().status_without_login = true;
+        assert!(!warns(&config, true, "RabbitMQ"));
     }
 }

@@ -8,7 +8,7 @@ mod call;
 mod table;
 
 pub use self::call::Call;
-pub use self::table::{CHANGES, MEMBER_LIST};
+pub use self::table::{CHANGES, MEMBER_LIST, STATUS};
 use crate::cluster::membership::Version;
 
 /// One change of etcd's behaviour.

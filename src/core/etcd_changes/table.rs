@@ -7,6 +7,8 @@ use crate::cluster::membership::Version;
 
 /// The change that `--member-list-without-login` takes back.
 pub const MEMBER_LIST: &str = "member-list";
+/// The change that `--status-without-login` takes back.
+pub const STATUS: &str = "status";
 
 const fn v3(minor: u32, patch: u32) -> Version {
     Version { major: 3, minor, patch }
@@ -97,13 +99,13 @@ pub const CHANGES: &[Change] = &[
         },
     },
     Change {
-        id: "status",
+        id: STATUS,
         since: GUARDED_IN_3_6,
         what: "The status needs a login.",
-        hits: "scripts that run `endpoint status` without a user",
+        hits: "the peer discovery of RabbitMQ 3.10, even with a user, and scripts that run `endpoint status` without one",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Give the client any user, or let it read `/health` and `/metrics`.",
+            cure: "Let the client log in first, or start all members with `--status-without-login`.",
             refusals: &[(Call::Status, &[NoLogin, DeadToken])],
         },
     },

@@ -167,7 +167,11 @@ impl Access {
 
     /// Whether a setting opens the call to any client, even with a bad token.
     fn is_open(&self, asked: AccessRequest<'_>) -> bool {
-        matches!(asked, AccessRequest::MemberList) && self.member.limits().member_list_without_login
+        match asked {
+            AccessRequest::MemberList => self.member.limits().member_list_without_login,
+            AccessRequest::Status => self.member.limits().status_without_login,
+            _ => false,
+        }
     }
 
     /// Returns the caller that `credentials` identify. They are not checked while authentication is

@@ -110,9 +110,9 @@ permissions! {
     quoratepb::ListRequest => |_| AuthorizeAt::Read;
     quoratepb::SizesRequest => |_| AuthorizeAt::Read;
     quoratepb::VersionsRequest => |_| AuthorizeAt::Read;
-    // Like `Status`, these calls reveal revisions but no keys.
-    quoratepb::MetricsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
-    quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
+    // These calls reveal revisions but no keys. They need any user, also if the status is open.
+    quoratepb::MetricsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
+    quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
     pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
     pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;

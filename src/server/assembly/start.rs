@@ -270,6 +270,7 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses, volumes: Volume
         priority_revoke: config.gates.enabled(Gate::PriorityRequest),
         recheck_watches: config.extra().recheck_watches,
         member_list_without_login: config.extra().member_list_without_login,
+        status_without_login: config.extra().status_without_login,
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };

@@ -99,6 +99,8 @@ pub struct RequestLimits {
     pub recheck_watches: bool,
     /// Whether any client may list the members while authentication is on.
     pub member_list_without_login: bool,
+    /// Whether any client may ask for the status while authentication is on.
+    pub status_without_login: bool,
     /// A unary call that takes longer than this is logged.
     pub warning_unary: Duration,
     /// A local read that takes longer than this is logged and counted.

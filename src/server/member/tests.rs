@@ -117,6 +117,7 @@ pub fn silent_beside(
         priority_revoke: true,
         recheck_watches: true,
         member_list_without_login: false,
+        status_without_login: false,
         warning_unary: Duration::from_secs(1),
         warning_apply: Duration::from_secs(1),
     };

@@ -2,6 +2,7 @@
 
 use http::Method;
 use http_body_util::Full;
+use quorate_proto::{PROBE_DISKS, etcdserverpb, quoratepb};
 use serde_json::{Value, json};
 
 use crate::compatibility::gateway::http::{Answer, post, refusal, request, send};
@@ -99,6 +100,34 @@ async fn a_setting_serves_the_member_list_and_nothing_else_without_a_login() {
             {
                 assert_ne!(ask(&member, path, token, json!({})).await.status, 200, "{path}");
             }
+        }
+    }
+}
+
+#[tokio::test]
+async fn a_setting_serves_the_status_and_nothing_else_without_a_login() {
+    for (flags, statuses) in [(&[][..], [400, 401]), (&["--status-without-login"], [200, 200])] {
+        let member = Member::with_flags(Kind::Memory, flags).await;
+        guarded(&member).await;
+        for (token, status) in [None, Some("nonsense.1")].into_iter().zip(statuses) {
+            let answer = ask(&member, "/v3/maintenance/status", token, json!({})).await;
+            assert_eq!(answer.status, status, "{flags:?} {answer:?}");
+            assert_eq!(answer.json()["leader"].is_string(), status == 200);
+            for path in ["/v3/cluster/member/list", "/v3/maintenance/alarm", "/v3/maintenance/hash"]
+            {
+                assert_ne!(ask(&member, path, token, json!({})).await.status, 200, "{path}");
+            }
+        }
+        let mut monitor = quoratepb::monitor_client::MonitorClient::new(member.channel());
+        let mut times = quoratepb::times_client::TimesClient::new(member.channel());
+        let mut probe = tonic::Request::new(etcdserverpb::StatusRequest {});
+        probe.metadata_mut().insert(PROBE_DISKS, "true".parse().unwrap());
+        for refused in [
+            monitor.metrics(quoratepb::MetricsRequest {}).await.unwrap_err(),
+            times.revision_times(quoratepb::RevisionTimesRequest::default()).await.unwrap_err(),
+            member.api().maintenance.status(probe).await.unwrap_err(),
+        ] {
+            assert_eq!(refused.message(), "etcdserver: user name is empty");
         }
     }
 }

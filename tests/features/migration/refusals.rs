@@ -16,12 +16,24 @@ use crate::kit::rig::cluster::Cluster;
 use crate::kit::server::op;
 
 const OPEN_LIST: &str = "--member-list-without-login";
+const OPEN_STATUS: &str = "--status-without-login";
 
 /// Asks for the members as an old Patroni does, before any login.
 fn lists_members(port: u16) -> bool {
+    is_served(port, "cluster/member/list", "Patroni/3.0.2")
+}
+
+/// Asks for the status before any login, as RabbitMQ does.
+fn gets_status(port: u16) -> bool {
+    is_served(port, "maintenance/status", "eetcd")
+}
+
+fn is_served(port: u16, path: &str, agent: &str) -> bool {
     let mut stream = TcpStream::connect(("127.0.0.1", port)).unwrap();
-    let request = "POST /v3/cluster/member/list HTTP/1.1\r\nHost: localhost\r\n\
-                   User-Agent: Patroni/3.0.2\r\nConnection: close\r\nContent-Length: 2\r\n\r\n{}";
+    let request = format!(
+        "POST /v3/{path} HTTP/1.1\r\nHost: localhost\r\nUser-Agent: {agent}\r\n\
+         Connection: close\r\nContent-Length: 2\r\n\r\n{{}}"
+    );
     stream.write_all(request.as_bytes()).unwrap();
     let mut answer = String::new();
     stream.read_to_string(&mut answer).unwrap();
@@ -43,7 +55,7 @@ fn the_first_swapped_member_names_the_client_and_the_advice_cures_it() {
                 .success()
         };
         (0..3).for_each(|_| drop(must(&ports, &format!("{ROOT} put k v"))));
-        assert!(lists_members(ports[0]) && compacts("app", 2));
+        assert!(lists_members(ports[0]) && gets_status(ports[0]) && compacts("app", 2));
 
         cluster.terminate(0).await;
         cluster.members[0].binary = None;
@@ -57,8 +69,10 @@ fn the_first_swapped_member_names_the_client_and_the_advice_cures_it() {
         };
         serves();
         assert!((0..50).all(|_| !lists_members(ports[0])) && !compacts("app", 3));
+        assert!(!gets_status(ports[0]));
         let text = flowed(&ctl(&ports, &format!("{ROOT} doctor"), ""));
         for wanted in [
+            OPEN_STATUS,
             r#"refused MemberList from 127.0.0.1, program "Patroni/3.0.2", for no login (50 times"#,
             OPEN_LIST,
             r#"refused Compact from 127.0.0.1, user "app", for a missing permission (once"#,
@@ -75,10 +89,10 @@ fn the_first_swapped_member_names_the_client_and_the_advice_cures_it() {
 
         must(&ports, &format!("{ROOT} user grant-role app root"));
         cluster.terminate(0).await;
-        cluster.members[0].args.push(OPEN_LIST.to_owned());
+        cluster.members[0].args.extend([OPEN_LIST, OPEN_STATUS].map(str::to_owned));
         cluster.run(0);
         serves();
-        assert!(lists_members(ports[0]) && compacts("app", 3));
+        assert!(lists_members(ports[0]) && gets_status(ports[0]) && compacts("app", 3));
         assert!(!doctor(&ports, ROOT).to_string().contains("has refused"));
     });
 }

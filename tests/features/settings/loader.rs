@@ -586,7 +586,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
              allow-new-cluster, limits-file, recheck-watches, under-deployer, \
-             member-list-without-login, proxy-allow-cert-common-name, founding-record)",
+             member-list-without-login, proxy-allow-cert-common-name, founding-record, status-without-login)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (

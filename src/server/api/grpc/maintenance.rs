@@ -9,6 +9,7 @@ use futures_util::{TryStreamExt, stream};
 use prost::Message as _;
 use quorate_core::admission::Cost;
 use quorate_core::admission::top::Usage;
+use quorate_core::auth::access::AccessRequest;
 use quorate_core::cluster::downgrade;
 use quorate_core::cluster::membership::Version;
 use quorate_core::command::Command;
@@ -242,8 +243,12 @@ impl pb::maintenance_server::Maintenance for Maintenance {
         request: Request<pb::StatusRequest>,
     ) -> Result<Response<pb::StatusResponse>, Status> {
         let wants_probe = request.metadata().contains_key(PROBE_DISKS);
-        let run = |_, _| async {
+        let run = |_, principal| async move {
             let member = &self.access.member;
+            if wants_probe {
+                // The probe writes to the disks, so it needs a user even if the status is open.
+                self.access.permit(&principal, AccessRequest::Scope)?;
+            }
             let failure = if wants_probe { member.probe_disks().await.err() } else { None };
             let mut status = Maintenance::status(self)?;
             status.errors.extend(failure);
