@@ -2,8 +2,9 @@
 #
 #   quorate --config-file config/single.yml
 #
-# With a configuration file, all other flags and variables are ignored. The keys are etcd's. Settings that
-# etcd does not have are in the section `quorate` near the end. Times are whole numbers of nanoseconds
+# With a configuration file, etcd's flags and variables are ignored. The keys are etcd's. Settings that etcd does
+# not have are in the section `quorate` near the end. Their flags and variables outrank this file.
+# Times are whole numbers of nanoseconds
 # (1000000 is a millisecond) unless the comment of the key says otherwise. An unknown key is skipped with a
 # warning in the log. In the section `quorate`, an unknown key is refused.
 
@@ -448,8 +449,10 @@ quorate:
   auto-defrag: true
 
   # Keep the cluster version, so that the former etcd can take the data directory back (docs/operations/migration.md).
-  # Risk: once no member has it, the version rises to 3.7 within seconds.
-  hold-cluster-version: false
+  # Without this key, a version below 3.7 is kept. True also keeps 3.7.
+  # Risk: once all members have false, the version rises to 3.7 within seconds. With true, new passwords enter
+  # the WAL in clear at version 3.4.
+  # hold-cluster-version: false
 
   # Where the continuous backup goes (docs/backup.md): file:///DIR, or s3://BUCKET/PREFIX?region=REGION. The same for all
   # members. Empty: no backup. Risk: whoever reads the store reads all keys, unless backup-public-key is set.

@@ -1,11 +1,9 @@
 //! The settings of continuous backup. The crate `quorate-backup` parses the URL and the key.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::error::ConfigError;
 use super::extra::Extra;
-use super::flags::FLAGS;
 
 /// `--backup-to`, and the settings that go with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -68,27 +66,6 @@ impl Extra {
         }
         Ok(())
     }
-}
-
-/// Returns a warning for each backup flag or environment variable that is ignored because of the
-/// configuration file `path`.
-pub(super) fn ignored(
-    flags: &BTreeSet<&str>,
-    is_in_env: impl Fn(&str) -> bool,
-    path: &str,
-) -> Vec<String> {
-    let mut warnings = Vec::new();
-    for flag in FLAGS.iter().filter(|flag| flag.name.starts_with("backup-")) {
-        let name = flag.name;
-        let given = [
-            flags.contains(name).then(|| format!("--{name}")),
-            Some(flag.env()).filter(|variable| is_in_env(variable)),
-        ];
-        warnings.extend(given.into_iter().flatten().map(|given| {
-            format!("{given} is ignored beside a configuration file: set {name} in {path}")
-        }));
-    }
-    warnings
 }
 
 /// Whether a duration has the unit `M`, or has `m` together with years.

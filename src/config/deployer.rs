@@ -2,18 +2,17 @@
 
 use std::collections::BTreeMap;
 
+use super::Config;
 use super::flags::{ETCD_PREFIX, FLAGS, Group};
 use super::load::Sources;
-use super::{Config, hold};
 
-pub(super) const FLAG: &str = "under-deployer";
 pub(super) const REPAIR_EMPTY: &str = "auto-repair-empty";
 
 /// Applies the defaults of `--under-deployer` to the settings that were not given.
 pub(super) fn apply_defaults(config: &mut Config, sources: &Sources) {
     let extra = config.extra_mut();
     if extra.under_deployer {
-        extra.hold_cluster_version |= !sources.set.contains(hold::FLAG);
+        extra.hold_cluster_version |= !extra.is_hold_given;
         extra.auto_repair_empty &= sources.set.contains(REPAIR_EMPTY);
     }
 }

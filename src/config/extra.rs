@@ -30,7 +30,8 @@ pub struct Extra {
     pub force_new_cluster_bump_amount: u64,
     /// The Kubernetes ConfigMap that records that the cluster has been founded. Empty for none.
     pub founding_record: String,
-    /// Whether to keep the current cluster version, so that a rollback to etcd stays possible.
+    /// Whether to keep any cluster version, so that a rollback to etcd stays possible. That of an
+    /// older etcd is also kept with false, unless a flag, a variable or a key has set it.
     pub hold_cluster_version: bool,
     /// The file with the limits by prefix, user and address. Empty for none.
     pub limits_file: PathBuf,
@@ -60,6 +61,9 @@ pub struct Extra {
     pub(crate) console_beyond_loopback: bool,
     /// Whether `force-new-cluster-bump-amount` was set to 0.
     pub(crate) keeps_revision: bool,
+    /// Whether `hold-cluster-version` was set, to either value.
+    #[doc(hidden)]
+    pub is_hold_given: bool,
     pub(crate) auto_repair: bool,
     #[doc(hidden)]
     pub scrub_interval: Duration,
@@ -111,6 +115,7 @@ impl Default for Extra {
             enable_console: true,
             console_beyond_loopback: false,
             keeps_revision: false,
+            is_hold_given: false,
             auto_repair: true,
             scrub_interval: Duration::from_hours(24),
             compare_interval: Duration::from_hours(1),

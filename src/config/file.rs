@@ -12,12 +12,11 @@ use serde_json::{Map, Value};
 
 use super::error::ConfigError;
 use super::flags::{BUMP_AMOUNT, FILE_ONLY, FLAGS, Flag, Group};
-use super::hold::{self, Misspelling};
-use super::load::{Sources, negative_duration};
+use super::load::{Sources, set_negative};
 use super::notice::Notice;
 use super::renamed::{self, Form};
 use super::slot::{Refusal, Slot};
-use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, deployer, yaml};
+use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, deployer, hold, yaml};
 
 /// The section that may only contain Quorate's own keys.
 const OWN_SECTION: &str = "quorate";
@@ -54,15 +53,6 @@ pub(super) fn parse(
     let mut seen = BTreeSet::new();
     for Entry { key, value } in entries {
         let Some(setting) = find(&key) else {
-            let text = match value {
-                Value::Null => String::new(),
-                Value::String(text) => text.clone(),
-                value => value.to_string(),
-            };
-            if let Some(setting) = Misspelling::of(Form::Key, &key, &text) {
-                sources.misspelled_holds.push(setting);
-                continue;
-            }
             if let Some(own) = own_key(&key) {
                 return Err(ConfigError::UnknownOwnKey {
                     path: path.to_owned(),
@@ -81,26 +71,27 @@ pub(super) fn parse(
         }
         let mut slot = (setting.slot)(config);
         let is_urls = matches!(slot, Slot::Urls(_));
-        slot.set_value(value).map_err(|refusal| match refusal {
-            Refusal::Form(what) if is_urls && value.is_string() => ConfigError::FileUrls {
+        match slot.set_value(value) {
+            Ok(()) => {}
+            Err(Refusal::Form(what)) if is_urls && value.is_string() => {
                 // etcd's message names the wrong key here. We repeat the mistake, because people
                 // search for etcd's text.
-                key: match setting.key {
+                let key = match setting.key {
                     "advertise-client-urls" => "advertise-peer-urls",
                     key => key,
-                },
-                what,
-            },
-            Refusal::Form(what) => {
-                ConfigError::KeyValue { path: path.to_owned(), key: setting.key.to_owned(), what }
+                };
+                return Err(ConfigError::FileUrls { key, what });
             }
-            Refusal::Negative(value) => negative_duration(setting.key, value),
-        })?;
+            Err(Refusal::Form(what)) => {
+                let (path, key) = (path.to_owned(), setting.key.to_owned());
+                return Err(ConfigError::KeyValue { path, key, what });
+            }
+            Err(Refusal::Negative(value)) => set_negative(setting.key, &mut slot, value)?,
+        }
         if let Some(flag) = setting.flag {
-            // A key without a value must neither open the console to the network, nor override the
-            // defaults of `--under-deployer`, nor keep the revision after a recovery.
-            let needs_value =
-                ["enable-console", hold::FLAG, deployer::FLAG, deployer::REPAIR_EMPTY, BUMP_AMOUNT];
+            // A key without a value must not open the console to the network, end the hold,
+            // override the defaults of `--under-deployer`, or keep the revision after a recovery.
+            let needs_value = ["enable-console", hold::FLAG, deployer::REPAIR_EMPTY, BUMP_AMOUNT];
             if !needs_value.contains(&flag) || !value.is_null() {
                 sources.set.insert(flag);
             }

@@ -4,10 +4,10 @@
 //!
 //! CONTRIBUTING.md, "A flag", lists the files to change for a new flag.
 
-use super::Config;
 use super::renamed::{self, Form};
 use super::slot::Slot;
 use super::types::words;
+use super::{Config, hold};
 
 /// A flag, together with the environment variable and the file key for the same setting.
 pub struct Flag {
@@ -70,6 +70,16 @@ impl Flag {
             Key::Same => Some(self.name),
             Key::At(key) => Some(key),
             Key::None => None,
+        }
+    }
+
+    /// Returns the default in the flag's syntax. It is empty if no value has the same effect as
+    /// leaving the flag out.
+    #[doc(hidden)]
+    pub fn default_text(&self) -> String {
+        match self.name {
+            BUMP_AMOUNT | hold::FLAG => String::new(),
+            _ => (self.slot)(&mut Config::default()).print(),
         }
     }
 
@@ -331,7 +341,7 @@ pub const FLAGS: &[Flag] = &[
     flag("force-new-cluster", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.cluster.force_new), "Turn this member into a single-node cluster, and keep its data. Unsafe."),
     flag("force-new-cluster-bump-amount", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.extra_mut().force_new_cluster_bump_amount), "With --force-new-cluster, raise the revision by this much and mark all below as compacted, so that watchers list again. If this is not set, the amount is 1000000000, or 0 for a cluster that already has one voter. Setting it to 0 keeps the revision."),
     flag("unsafe-no-fsync", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.storage.unsafe_no_fsync), "Skip every fsync, also of the WAL. A crash of the machine loses acknowledged writes."),
-    flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; every other flag and variable is then ignored."),
+    flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; etcd's other flags and variables are then ignored. Quorate's own outrank the file."),
     flag("version", Group::Process, Key::None, |c| Slot::Bool(&mut c.given.version), "Print the version and exit."),
     flag("enable-v2", Group::Own, Key::Same, |c| Slot::Bool(&mut c.listen.v2), "Serve the v2 API of etcd 3.5 and older below /v2/, with users of its own."),
     flag("enable-console", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().enable_console), "Serve the web console at /console/. The default holds only if all listen URLs are loopback addresses or unix sockets; otherwise the console is off unless this is set."),
@@ -361,7 +371,7 @@ pub const FLAGS: &[Flag] = &[
     flag("apply-ahead-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().apply_ahead_bytes), "Bytes of committed entries that are applied before this member's own WAL has synced them, at most an eighth of --memory-budget-bytes. With 0, its clients wait for its disk."),
     flag("disk-reserve-bytes", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().disk_reserve_bytes), "Disk space that is kept for deletes and compaction, at most a quarter of the file system. NOSPACE is raised when no quorum has it. With 0, members write until their disks are full."),
     flag("auto-defrag", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().auto_defrag), "Defragment online, one member at a time, when much of the engine's file is free and stays so."),
-    flag("hold-cluster-version", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().hold_cluster_version), "Keep the cluster version, so that the former etcd can take the data directory back. One member with this flag is enough. It also counts beside --config-file."),
+    flag("hold-cluster-version", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().hold_cluster_version), "Keep the cluster version, so that the former etcd can take the data directory back. If this is not set, a version below 3.7 is kept. Set it to false on all members to end the hold. True also keeps 3.7, and at 3.4 lets new passwords enter the WAL in clear."),
     flag("backup-to", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.to), "URL for continuous backup, the same on all members: file:///DIR, s3://BUCKET/PREFIX?region=REGION or az://CONTAINER/PREFIX. Empty: no backup."),
     flag("backup-interval", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.interval_text), "Shortest time between two segments of the backup, from 10ms to 1h. A disaster loses the writes of this time and of one upload."),
     flag("backup-retention", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().backup.retention_text), "How far back the backup can be restored, such as 36h, 7d, 4w or 1y; 0 deletes nothing."),
@@ -376,7 +386,7 @@ pub const FLAGS: &[Flag] = &[
     flag("allow-new-cluster", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().allow_new_cluster), "Let a member without a WAL found a cluster; false makes it act as with --initial-cluster-state=existing, whatever that flag says."),
     flag("limits-file", Group::Own, Key::Same, |c| Slot::Path(&mut c.extra_mut().limits_file), "YAML file with limits on the storage, rates and watches of prefixes, users and addresses. It is read again when it changes. Empty: no limits."),
     flag("recheck-watches", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().recheck_watches), "Send a watch no events once its user may no longer read its keys, and cancel it after 30s; false checks only new watches, as etcd does."),
-    flag("under-deployer", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().under_deployer), "Use the defaults for a member that kubeadm, an operator or the like manages: --hold-cluster-version=true and --auto-repair-empty=false. A refused start is logged as fatal only if the data is damaged. It also counts beside --config-file."),
+    flag("under-deployer", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().under_deployer), "Use the defaults for a member that kubeadm, an operator or the like manages: --hold-cluster-version=true and --auto-repair-empty=false. A refused start is logged as fatal only if the data is damaged."),
     flag("member-list-without-login", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().member_list_without_login), "Serve the member list to any client while authentication is on, as older releases of etcd do. It shows the names, IDs and URLs of the members."),
     flag("proxy-allow-cert-common-name", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().proxy_allow_cert_common_name), "Let gRPC clients of --proxy act as the user that the proxy's certificate names. Whoever reaches the proxy then has that user's rights."),
     flag("founding-record", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().founding_record), "In a pod: the name of a ConfigMap in which the members record that their cluster is founded. While it exists, no member founds one. Empty: no record."),

@@ -31,7 +31,7 @@ pub fn help() -> String {
         let _ = writeln!(text, "{group}:\n"); // Writing to a string cannot fail.
         for flag in FLAGS.iter().filter(|flag| flag.group == group) {
             let slot = (flag.slot)(&mut config);
-            let default = slot.print();
+            let default = flag.default_text();
             let _ = match slot.value_name() {
                 "" => writeln!(text, "  --{} '{default}'", flag.name),
                 value => writeln!(text, "  --{} '{default}' {value}", flag.name),
@@ -46,7 +46,8 @@ pub fn help() -> String {
         "A flag begins with - or --. A boolean flag takes a value only behind =. Durations are written\n\
          as 1h30m or 100ms. An environment variable can set a flag too: its name is ETCD_ and the\n\
          flag's name in capitals, with _ for -. Variables of the last group begin with QUORATE_.\n\
-         With a configuration file, all other flags and all variables are ignored.\n",
+         Beside a configuration file, only the flags and variables of the last group count: a flag\n\
+         outranks a variable, which outranks the file.\n",
     );
     text
 }

@@ -50,6 +50,8 @@ use quorate_core::quota::Quota;
 pub use error::{ConfigError, Telling};
 pub use extra::Extra;
 pub use gates::{FeatureGates, Gate};
+#[doc(hidden)]
+pub use hold::Hold;
 pub use load::{Asked, Surroundings, load};
 pub use notice::Notice;
 pub use quorate_flags::duration;

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_flags::address::without_password;
 
 use super::duration::GoDuration;
 use super::error::ConfigError;
-use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag};
-use super::hold::{self, Misspelling};
+use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag, Group};
 use super::notice::Notice;
 use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
-use super::{Config, deployer, file, validate};
+use super::{Config, deployer, file, hold, validate};
 
 /// The inputs from the process's environment that can affect a setting.
 pub struct Surroundings<'a> {
@@ -37,7 +37,8 @@ pub(super) struct Sources {
     pub set: BTreeSet<&'static str>,
     pub renamed: Renamed,
     pub notices: Vec<Notice>,
-    pub misspelled_holds: Vec<Misspelling>,
+    /// The values of Quorate's own flags on the command line. An empty value counts as not set.
+    own_flags: BTreeMap<&'static str, String>,
 }
 
 /// Parses and validates the arguments after the program name, the environment and any configuration
@@ -79,32 +80,13 @@ fn load_with(
         raise_timeouts(&mut config, &mut sources.notices);
         adjust_command_line(&mut config, &sources.set);
     } else {
-        // etcd ignores all flags and variables when a file is given. Ignoring these two would raise
-        // the cluster version irreversibly.
-        let holds = match given(hold::FLAG, &mut config, sources) {
-            Some(true) => Some(true),
-            by_flag => given_in_env(hold::FLAG, &env)?.or(by_flag),
-        };
-        let under_deployer = given(deployer::FLAG, &mut config, sources);
+        let own_flags = std::mem::take(sources).own_flags;
         config = Config::default();
-        config.extra_mut().warnings = super::backup::ignored(
-            &sources.set,
-            |name| env.get(name).is_some_and(|value| !value.is_empty()),
-            &path,
-        );
-        let misspelled_holds = std::mem::take(&mut sources.misspelled_holds);
-        *sources = Sources { misspelled_holds, ..Sources::default() };
         file::read(Path::new(&path), &mut config, sources)?;
-        config.extra_mut().hold_cluster_version |= holds == Some(true);
-        sources.set.extend(holds.map(|_| hold::FLAG));
-        let under_deployer = under_deployer.or(given(deployer::FLAG, &mut config, sources));
-        config.extra_mut().under_deployer =
-            under_deployer.or(given_in_env(deployer::FLAG, &env)?) == Some(true);
         sources.notices.push(Notice::FileUsed { path: path.into() });
+        override_file(own_flags, env, &mut config, sources)?;
     }
-    for setting in sources.misspelled_holds.drain(..).chain(Misspelling::all_in(&env)) {
-        setting.apply(&mut config, &mut sources.set);
-    }
+    config.extra_mut().is_hold_given = sources.set.contains(hold::FLAG);
     deployer::apply_defaults(&mut config, sources);
     config.extra_mut().console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
@@ -127,19 +109,23 @@ fn load_with(
     Ok(Asked::Serve(Box::new(config)))
 }
 
-/// Returns the value of the boolean setting `name`, if it was given.
-fn given(name: &str, config: &mut Config, sources: &Sources) -> Option<bool> {
-    let flag = flags::find(name).expect("the flag exists");
-    sources.set.contains(name).then(|| matches!((flag.slot)(config), Slot::Bool(true)))
-}
-
-/// Reads only the environment variable of the boolean setting `name`.
-fn given_in_env(name: &str, env: &BTreeMap<String, String>) -> Result<Option<bool>, ConfigError> {
-    let variable = flags::find(name).expect("the flag exists").env();
-    let only = env.get(&variable).map(|value| (variable.clone(), value.clone()));
-    let (mut config, mut sources) = (Config::default(), Sources::default());
-    parse_env(&only.into_iter().collect(), &mut config, &mut sources)?;
-    Ok(given(name, &mut config, &sources))
+/// Applies Quorate's own flags and variables on top of a configuration file. Those of etcd are
+/// ignored beside a file, as in etcd, because deployers may pass both.
+fn override_file(
+    own_flags: BTreeMap<&'static str, String>,
+    mut env: BTreeMap<String, String>,
+    config: &mut Config,
+    sources: &mut Sources,
+) -> Result<(), ConfigError> {
+    for (name, value) in &own_flags {
+        let flag = flags::find(name).expect("the flag exists");
+        (flag.slot)(config).set_text(value).expect("the value has been parsed before");
+    }
+    env.retain(|name, _| name.starts_with(flags::OWN_PREFIX));
+    let mut keys = std::mem::replace(&mut sources.set, own_flags.into_keys().collect());
+    parse_env(&env, config, sources)?;
+    sources.set.append(&mut keys);
+    Ok(())
 }
 
 #[derive(PartialEq)]
@@ -178,10 +164,6 @@ fn parse_args(
         };
         let old = renamed::find(name);
         let Some(flag) = old.map(Old::flag).or_else(|| flags::find(name)) else {
-            if let Some(setting) = Misspelling::of(Form::Flag, name, value.unwrap_or("true")) {
-                sources.misspelled_holds.push(setting);
-                continue;
-            }
             match name {
                 "h" | "help" => return Ok(Parsed::Help),
                 _ if flags::IGNORED.contains(&name) => continue,
@@ -209,13 +191,18 @@ fn parse_args(
             }
             // This is a validation error, and syntax errors are reported first.
             Err(Refusal::Negative(value)) => {
-                negative.get_or_insert(negative_duration(name, value));
+                negative = negative.or(set_negative(flag.name, &mut slot, value).err());
             }
         }
         if let Some(old) = old {
             sources.renamed.record_old(old, Form::Flag, value.into());
+        } else if flag.group == Group::Own && value.is_empty() {
+            // An unset shell variable must not hide the key that encrypts the backup.
+            sources.set.remove(name);
+            sources.own_flags.remove(name);
         } else {
             sources.set.insert(name);
+            sources.own_flags.extend((flag.group == Group::Own).then(|| (name, value.to_owned())));
             sources.renamed.record_new(name, &value.into());
         }
     }
@@ -233,11 +220,26 @@ fn explain(flag: &Flag, slot: &Slot<'_>, what: String) -> String {
     }
 }
 
-pub(super) fn negative_duration(flag: &str, value: GoDuration) -> ConfigError {
-    match flag {
-        "compact-hash-check-time" => ConfigError::CompactHashTime(value),
-        _ => ConfigError::Negative { flag: flag.to_owned(), value },
+/// Handles a negative duration for the setting `name`. etcd starts with most of them.
+pub(super) fn set_negative(
+    name: &str,
+    slot: &mut Slot<'_>,
+    value: GoDuration,
+) -> Result<(), ConfigError> {
+    let is_own = flags::find(name).is_some_and(|flag| flag.group == Group::Own);
+    let counts_as = match name {
+        "compact-hash-check-time" => return Err(ConfigError::CompactHashTime(value)),
+        _ if is_own || name == "corrupt-check-time" => {
+            return Err(ConfigError::Negative { flag: name.to_owned(), value });
+        }
+        // With 0, a downgrade would never end.
+        "downgrade-check-time" => Config::default().cluster.downgrade_check_time,
+        _ => Duration::ZERO,
+    };
+    if let Slot::Duration(duration) = slot {
+        **duration = counts_as;
     }
+    Ok(())
 }
 
 /// Applies the environment variables of the flags that were not on the command line.
@@ -258,8 +260,8 @@ fn parse_env(
     for flag in by_name {
         let mut variable = flag.env();
         if sources.set.contains(flag.name) {
-            // The image sets this variable, so its user cannot unset it.
-            if flag.name == deployer::FLAG { &mut used } else { &mut shadowed }.insert(variable);
+            // etcd refuses a variable beside its flag. Quorate's own flags outrank theirs.
+            if flag.group == Group::Own { &mut used } else { &mut shadowed }.insert(variable);
             continue;
         }
         if variable == VERSION {
@@ -294,7 +296,9 @@ fn parse_env(
                     what: explain(flag, &slot, what),
                 });
             }
-            Err(Refusal::Negative(value)) => wrong = Some(negative_duration(flag.name, value)),
+            Err(Refusal::Negative(value)) => {
+                wrong = set_negative(flag.name, &mut slot, value).err().or(wrong);
+            }
         }
         used.insert(variable);
     }
@@ -314,8 +318,7 @@ fn parse_env(
         if shadowed.contains(name) {
             return Err(ConfigError::Shadowed(name.clone()));
         }
-        let is_ours = name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX);
-        if is_ours && hold::meant_by(Form::Variable, name).is_none() {
+        if name.starts_with(flags::ETCD_PREFIX) || name.starts_with(flags::OWN_PREFIX) {
             sources.notices.push(Notice::VariableUnknown { name: name.clone() });
         }
     }

@@ -8,7 +8,7 @@ use super::flags;
 /// A line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Notice {
-    /// A configuration file was used, so flags and variables were ignored.
+    /// A configuration file was used, so etcd's flags and variables were ignored.
     FileUsed {
         path: PathBuf,
     },
@@ -140,7 +140,7 @@ impl fmt::Display for Notice {
         f.write_str(match self {
             Notice::FileUsed { .. } => {
                 "loaded server configuration, other configuration command line flags and \
-                 environment variables will be ignored if provided"
+                 environment variables will be ignored if provided, except Quorate's own"
             }
             Notice::VersionVariable { .. } => "cannot set special environment variable",
             Notice::VariableUsed { .. } => "recognized and used environment variable",

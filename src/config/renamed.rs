@@ -10,6 +10,7 @@ use serde_json::Value;
 
 use super::flags::{self, ETCD_PREFIX, Flag};
 use super::gates::Gate;
+use super::hold::Hold;
 use super::notice::Notice;
 use super::slot::{Refusal, Slot};
 use super::{Config, validate};
@@ -17,6 +18,8 @@ use super::{Config, validate};
 /// The advice about an old name while the cluster version is held.
 const KEEP: &str =
     "keep this name while the cluster version is held, because your etcd may refuse the new one";
+/// Follows the advice of a new name if the cluster version may be held.
+const UNLESS: &str = ", but keep this name while you may go back to an older etcd";
 
 /// A name that etcd 3.7 no longer has.
 #[derive(Clone, Copy)]
@@ -197,10 +200,12 @@ impl Renamed {
             };
             // During a hold, a rollback is possible, and the old etcd may refuse the new name. So
             // that name is given only after the hold.
-            let holds = config.extra().hold_cluster_version;
-            let instead = |switch| match holds {
-                true => KEEP.to_owned(),
-                false => format!("use {}", old.replacement(form, switch)),
+            let (hold, holds) = (config.hold(), config.extra().hold_cluster_version);
+            let instead = |switch| match hold {
+                Hold::Deployer | Hold::Asked => KEEP.to_owned(),
+                // Only the data tells whether this member holds a version.
+                Hold::Default => format!("use {}{UNLESS}", old.replacement(form, switch)),
+                Hold::Ended => format!("use {}", old.replacement(form, switch)),
             };
             let advice = if is_empty(value) || matches!(old.now, Now::PackageLevels) {
                 format!(" and has no effect; {}", instead(false))

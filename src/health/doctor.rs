@@ -366,18 +366,21 @@ impl Report {
         } else if !etcds.is_empty() {
             format!(
                 "The way back to etcd {version} is open only while etcd runs on {etcds}. To keep \
-                 it, start Quorate with --hold-cluster-version."
+                 it, remove --hold-cluster-version=false from the other members."
             )
         } else {
             format!("The way back to etcd {version} is closing: no member holds the version.")
         };
         let others = names(&|_, it| it.product != "etcd" && !it.signs.holds_version);
         if !holders.is_empty() && !others.is_empty() {
-            text += &format!(" Before you remove a member, set the flag on {others} too.");
+            text += &format!(" It is not held by {others}, so keep a member that holds it.");
         }
         let converted = names(&|_, it| it.engine.as_ref().is_some_and(|engine| engine != "bbolt"));
         if !converted.is_empty() {
             text += &format!(" etcd reads only the engine bbolt, so convert {converted} first.");
+        }
+        if !holders.is_empty() {
+            text += &under_the_hold(&version);
         }
         let is_kept = is_downgrading || !(holders.is_empty() && etcds.is_empty());
         let open = is_kept && !(is_newest && has_v2_keys);
@@ -488,6 +491,23 @@ async fn hash_of(
 }
 
 /// Adds a directory to `found`, or recursively its children if they account for most of its size.
+/// Says what the hold of the cluster version `version` restricts, and how it ends.
+fn under_the_hold(version: &str) -> String {
+    let at_this_version = match version {
+        "3.4" => {
+            "With no etcd left, new passwords are refused, unless --hold-cluster-version=true lets \
+             them enter the WAL in clear. "
+        }
+        "3.5" => "",
+        _ => "The cluster does not begin to serve the v2 API. ",
+    };
+    format!(
+        " Under the hold, at most 1,000 leases expire in a second, and a transaction may not put a \
+         key after it has deleted everything from there on. {at_this_version}To end the hold, \
+         restart each member with --hold-cluster-version=false."
+    )
+}
+
 fn add_deepest(directory: &Directory, found: &mut Vec<Prefix>) {
     let Directory { prefix, keys, bytes, children, .. } = directory;
     if children.iter().map(|child| child.bytes).sum::<u64>() > bytes / 2 {

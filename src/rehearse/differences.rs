@@ -61,8 +61,8 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
     those_that_apply([
         (
             cluster_version::is_older(machine.members.cluster_version, server_version()),
-            "Clients see the behaviour of etcd 3.7. Without --hold-cluster-version, the cluster \
-             version rises once the last etcd has gone, and your etcd no longer starts on the data.",
+            "Clients see the behaviour of etcd 3.7. The members hold the cluster version, so that \
+             your etcd can take the data back, until you set --hold-cluster-version=false.",
         ),
         (true, "The space quota counts live bytes, and a member disarms its own NOSPACE alarm."),
         (true, "Most go_* metrics are missing. Use process_* in dashboards and alerts."),

@@ -70,7 +70,7 @@ fn flag_row(flag: &Flag) -> [String; 4] {
     if let Some(variable) = flag.old_env() {
         help += &format!(" `{variable}` sets it too.");
     }
-    [format!("`--{}`", flag.name), kind, code([slot.print()]), help]
+    [format!("`--{}`", flag.name), kind, code([flag.default_text()]), help]
 }
 
 const FLAGS_HEAD: &str = "\
@@ -86,8 +86,9 @@ Each setting can also be an environment variable, or a key in the YAML file of `
 | etcd's settings | `--data-dir` | `ETCD_DATA_DIR` | `data-dir` |
 | [Quorate's own](#quorate) | `--backup-to` | `QUORATE_BACKUP_TO` | `backup-to` under `quorate:` |
 
-The tables name a key only where it differs from the flag. A dot in a key stands for nesting. With a
-configuration file, all other flags and all variables are ignored.
+The tables name a key only where it differs from the flag. A dot in a key stands for nesting. Beside
+a configuration file, etcd's flags and variables are ignored. Among Quorate's own, a flag outranks a
+variable, which outranks the file.
 [config/single.yml](../../config/single.yml) is a complete file, with the risks of each setting.
 ";
 

@@ -47,13 +47,19 @@ pub fn held(decided: Option<Version>, caught_up: bool, own: Version) -> Version 
     decided.filter(|_| is_older(decided, own)).unwrap_or(own)
 }
 
+/// Whether the cluster has the version `own`, or is being downgraded from it.
+pub fn has_reached(decided: Option<Version>, target: Option<Version>, own: Version) -> bool {
+    decided >= Some(Version { patch: 0, ..own })
+        || target.is_some_and(|target| downgrade::before(own) == Some(target))
+}
+
 /// Whether the cluster has the version of an earlier release than `own`.
 pub fn is_older(decided: Option<Version>, own: Version) -> bool {
     decided.is_some_and(|version| LOWEST < version && version < Version { patch: 0, ..own })
 }
 
-/// Whether a snapshot or a restore keeps the cluster version, so that `--hold-cluster-version`
-/// finds it. The newest version is dropped, because it would only keep an older etcd from starting.
+/// Whether a snapshot or a restore keeps the cluster version, so that the members can hold it.
+/// The newest version is dropped, because it would only keep an older etcd from starting.
 /// The version is also dropped if there is a downgrade `target`, since the cluster is moving to an
 /// older etcd.
 pub fn outlives_restore(decided: Option<Version>, target: Option<Version>) -> bool {
@@ -75,10 +81,9 @@ pub fn may_change(decided: Option<Version>, target: Option<Version>, own: Versio
 ///
 /// A cluster whose decided version is below 3.5 may have such a member, even if the member did not
 /// answer now. Version 3.0 proves nothing: every cluster begins with it if some members were absent
-/// at first.
+/// at first, and a holding member reports it until it has caught up.
 pub fn needs_v2(decided: Option<Version>, servers: &[Option<Version>]) -> bool {
-    let old = |version: &Version| *version < FIRST_WITH_REQUESTS;
-    let decided = decided.filter(|version| *version > LOWEST);
+    let old = |version: &Version| LOWEST < *version && *version < FIRST_WITH_REQUESTS;
     decided.iter().chain(servers.iter().flatten()).any(old)
 }
 
@@ -162,6 +167,7 @@ mod tests {
             ("", &["3.7.1", "?"], false),
             ("3.0.0", &["3.7.1", "?"], false),
             ("3.0.0", &["3.7.1", "?", "3.4.37"], true),
+            ("3.0.0", &["3.7.1", "3.0.0"], false),
             ("3.4.0", &["3.7.1", "?"], true),
             ("3.7.0", &["3.7.1", "?"], false),
         ] {

@@ -190,7 +190,11 @@ impl<'a> Plan<'a> {
         let mut settings =
             join_settings(self.new_name.as_bytes(), &self.peer_urls.join(","), members);
         if cluster.members.iter().any(Member::holds_version) {
-            settings += "\nQUORATE_HOLD_CLUSTER_VERSION=\"true\"";
+            // An older version is held by default, and the flag would let passwords into the WAL.
+            settings += match older_version(cluster) {
+                Some(_) => "\nQUORATE_ENGINE=\"bbolt\"",
+                None => "\nQUORATE_HOLD_CLUSTER_VERSION=\"true\"",
+            };
         }
         line(format_args!("\n{settings}\n"))
     }

@@ -390,8 +390,8 @@ impl Roll<'_> {
         let is_held = after.members.iter().any(Member::holds_version);
         match older_version(before).filter(|_| is_swap && !is_held) {
             Some(version) => self.observer.warn(format!(
-                "Quorate runs without --hold-cluster-version, so the last swap raises the cluster \
-                 version, and etcd {version} cannot take the data back"
+                "Quorate runs with --hold-cluster-version=false, so the last swap raises the \
+                 cluster version, and etcd {version} cannot take the data back"
             )),
             None => Ok(()),
         }

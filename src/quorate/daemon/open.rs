@@ -276,7 +276,7 @@ fn share(
     shared.lineage = found.lineage;
     shared.scheduler = Scheduler::new(config.memory_plan(), true);
     shared.tracer = tracer;
-    shared.holds_version = config.extra().hold_cluster_version;
+    shared.hold = config.hold();
     shared.founding_revision = founding_revision;
     shared.committed_at_start = Index(found.recovered.hard_state.commit);
     let shared = Arc::new(shared);

@@ -144,16 +144,19 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
         let text = format!("{}.{}", version.major, version.minor);
         metrics.cluster_version.with(&[&text]).set(1.0);
     }
-    metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version)));
+    metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version())));
     let founds_alone = config.cluster.initial.len() == 1
         && config.cluster.state == quorate_config::ClusterState::New
         && config.extra().allow_new_cluster
         && config.extra().founding_record.is_empty();
     metrics.founds_alone.set(f64::from(u8::from(founds_alone)));
-    if shared.holds_version {
+    if shared.holds_version() {
         match now.members.cluster_version {
             Some(version) => {
-                tracing::info!("cluster-version" = %version, "holding the cluster version");
+                tracing::info!(
+                    "cluster-version" = %version,
+                    "holding the cluster version, until all members run with --hold-cluster-version=false"
+                );
             }
             // Under a deployer, every new member holds the version without being asked to.
             None if config.extra().under_deployer => {}

@@ -91,8 +91,8 @@ impl Settings {
         let default_host = &|| Err("not looked up in a rehearsal".to_owned());
         let surroundings = Surroundings { env: invocation.env.clone(), default_host };
         let mut notices = Vec::new();
-        // Add the flag that the real swap uses, so that no warning recommends a setting that the
-        // old etcd would reject.
+        // The swapped member holds the version, so no warning may recommend a setting that the old
+        // etcd would reject.
         let flags = [&["--hold-cluster-version".to_owned()], &invocation.flags[..]].concat();
         let asked = quorate_config::load(&flags, &surroundings, &mut notices);
         let Asked::Serve(config) = asked.map_err(|error| refused(error.into()))? else {

@@ -117,6 +117,7 @@ impl Monitor {
         self.metrics.voters.set(voters.len() as f64);
         self.metrics.voters_reachable.set(voters.iter().filter(is_reachable).count() as f64);
         self.metrics.v2_used.set(f64::from(u8::from(now.v2.is_used())));
+        self.metrics.cluster_version_held.set(f64::from(u8::from(self.shared.holds_version())));
         let changed = self.look_at_downgrade(now.members.downgrade);
         // A new leader checks the versions as soon as it has applied an entry of its term.
         let is_new =
@@ -168,7 +169,8 @@ impl Monitor {
     /// Raises or lowers the cluster's version to a version that all members support.
     fn negotiate_version(&mut self, ctx: &mut Context<Self>) {
         let members = self.shared.published.load().members.clone();
-        let leading = self.shared.is_leading();
+        // Until a leader has applied an entry of its term, its log may have a version to hold.
+        let leading = self.shared.is_leading() && self.led == self.shared.term();
         let (decided, target) = (members.cluster_version, members.downgrade);
         let server = self.shared.reported_version(self.server);
         let may_change = cluster_version::may_change(decided, target, server);

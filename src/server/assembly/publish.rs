@@ -30,10 +30,10 @@ const APPLIED_POLL: Duration = Duration::from_millis(10);
 async fn log_needs_v2(member: &Arc<Member>, peers: &dyn Peers) -> Result<bool, RequestError> {
     let known = member.published().members.clone();
     let alone = known.members().map(|member| member.id).eq([member.id().0]);
-    if member.is_version_held() && member.needs_etcd_3_4_compat() {
-        return Ok(true);
+    if alone {
+        return Ok(member.is_version_held() && member.needs_etcd_3_4_compat());
     }
-    if alone || cluster_version::settled(known.cluster_version) {
+    if cluster_version::settled(known.cluster_version) {
         return Ok(false);
     }
     member.read_index().await?;

@@ -49,8 +49,12 @@ impl Member {
         cluster_version::needs_v2(self.published().members.cluster_version, &[])
     }
 
-    /// Whether this member, or a peer as far as this member knows, runs with
-    /// `--hold-cluster-version`.
+    /// Whether a member runs etcd, or the operator has asked to keep the way back to it open.
+    pub fn is_etcd_wanted(&self) -> bool {
+        self.shared.has_etcd_member() || self.shared.is_hold_asked()
+    }
+
+    /// Whether the cluster version is kept from rising.
     pub fn is_version_held(&self) -> bool {
         self.shared.is_version_held()
     }

@@ -494,7 +494,7 @@ catalogue! {
     election_timeout: Gauge = "quorate_election_timeout_seconds", [], NONE,
         "The value of --election-timeout.";
     cluster_version_held: Gauge = "quorate_cluster_version_held", [], NONE,
-        "1 if this member runs with --hold-cluster-version.";
+        "1 while this member holds the cluster version, by default or by a setting.";
     founds_alone: Gauge = "quorate_would_found_alone", [], NONE,
         "1 if this member's settings would found a cluster of one in an empty data directory.";
     started_forced: Gauge = "quorate_started_with_force_new_cluster", [], NONE,

@@ -121,7 +121,8 @@ fn beside_etcd_3_7_and_cancelled_midway() {
         // The version stays as long as there is an older member.
         cluster.client(1).downgrade(Cancel, "").await.expect("it is under way");
         all_have(cluster, &all, "3.6.0", "").await;
-        cluster.members[0].args = args;
+        // On the directory of etcd 3.6, this member would hold the version.
+        cluster.members[0].args = [args, vec!["--hold-cluster-version=false".to_owned()]].concat();
         exchange(cluster, recorder, 0, None).await;
         all_have(cluster, &all, "3.7.0", "").await;
         // There is nothing to cancel any more, which is fine.

@@ -101,7 +101,7 @@ fn a_long_name_that_an_etcd_took_ends_nobody() {
 }
 
 #[test]
-fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
+fn a_transaction_that_etcd_mishandles_is_refused_until_the_move_is_complete() {
     needs::require!(Slow, Etcd34);
     let own_programs = vec![Program::Quorate, Program::Etcd];
     run(async {
@@ -123,8 +123,12 @@ fn a_transaction_that_etcd_mishandles_is_refused_until_the_last_etcd_is_gone() {
         .await;
         cluster.kill(1);
         assert_eq!(replace().await, refused);
-        cluster.members[1].binary = Some(Program::Quorate.path().into());
-        cluster.run(1);
+        cluster.kill(0);
+        for node in [0, 1] {
+            cluster.members[node].binary = Some(Program::Quorate.path().into());
+            cluster.members[node].args.push("--hold-cluster-version=false".to_owned());
+            cluster.run(node);
+        }
         wait_for("the transaction", async || replace().await.map_err(|(_, text)| text)).await;
     });
 }

@@ -44,8 +44,6 @@ async fn swap(cluster: &mut Cluster, node: Node, etcd: Option<&std::path::Path>)
     assert_ne!(cluster.leader().await, node, "the leadership is moved first");
     cluster.terminate(node).await;
     let member = &mut cluster.members[node];
-    member.args.retain(|arg| arg != "--hold-cluster-version");
-    member.args.extend(etcd.is_none().then(|| "--hold-cluster-version".to_owned()));
     member.binary = etcd.map(ToOwned::to_owned);
     cluster.run(node);
 }

@@ -1,9 +1,8 @@
-//! Tests migrating from etcd to Quorate and back to the same etcd release, with
-//! `--hold-cluster-version`.
+//! Tests migrating from etcd to Quorate and back to the same etcd release, under the hold of
+//! the cluster version.
 //!
 //! Nothing shows that a leader has checked the versions and raised none. So the simulator checks
-//! that a hold lasts, in `hold::a_follower_holds_the_cluster_version_also_while_it_is_down` and
-//! `hold::a_single_member_holds_the_cluster_version_across_a_restart`.
+//! that a hold lasts, in `tests/faults/sim/tests/seeds/hold.rs`.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
@@ -19,6 +18,7 @@ use crate::kit::rig::cluster::Cluster;
 use crate::kit::scenario::{page, wait_metric};
 
 const HOLD: &str = "--hold-cluster-version";
+const END: &str = "--hold-cluster-version=false";
 
 fn assert_guarded(port: u16) {
     let output = ctl(&[port], "txn", "\ndel zz --from-key\nput zzz 1\n\n\n");
@@ -29,7 +29,8 @@ fn newest_raft_snapshot(cluster: &Cluster, node: usize) -> Option<PathBuf> {
     snapshot_files(&cluster.members[node].data.join("member/snap")).pop()
 }
 
-/// Only the first member holds the version, and the last one leads.
+/// Of several members, only the first holds the version, and the last one leads. A single member
+/// has no flag.
 async fn there_and_back(release: &str, members: usize) {
     let Some(etcd) = etcd(release) else { return };
     let mut cluster = start(Some(&etcd), members, &["--snapshot-count=50"]).await;
@@ -38,7 +39,8 @@ async fn there_and_back(release: &str, members: usize) {
     recorder.progress(100).await;
     for &node in &all {
         cluster.members[node].args.push("--snapshot-catchup-entries=10".to_owned());
-        cluster.members[node].args.extend((node == 0).then(|| HOLD.to_owned()));
+        let flag = if node == 0 { HOLD } else { END };
+        cluster.members[node].args.extend((members > 1).then(|| flag.to_owned()));
         exchange(&mut cluster, &recorder, node, None).await;
     }
     cluster.let_lead(last).await;
@@ -88,7 +90,7 @@ async fn there_and_back(release: &str, members: usize) {
 }
 
 #[test]
-fn three_members_go_back_to_etcd_3_5_although_their_leader_lacked_the_flag() {
+fn three_members_go_back_to_etcd_3_5_although_their_leader_has_ended_the_hold() {
     rig::run(there_and_back("3.5.18", 3));
 }
 
@@ -112,12 +114,12 @@ async fn swap(cluster: &mut Cluster, node: usize, flags: &[&str]) {
 }
 
 #[test]
-fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
+fn only_the_flag_ends_the_hold_and_a_restore_does_not() {
     let Some(etcd) = etcd("3.6.14") else { return };
     rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
         let (ports, saved) = (cluster.client_ports(), cluster.path().join("held.db"));
-        swap(&mut cluster, 0, &[HOLD, "--enable-v2"]).await;
+        swap(&mut cluster, 0, &["--enable-v2"]).await;
         let mut peer = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).unwrap();
         peer.write_all(b"GET /version HTTP/1.0\r\n\r\n").unwrap();
         let mut reported = String::new();
@@ -126,7 +128,7 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
         assert!(page(&cluster, 0, "/v2/keys").await.1.contains(HOLD));
         must(&ports, &format!("snapshot save {}", saved.display()));
 
-        swap(&mut cluster, 0, &[]).await;
+        swap(&mut cluster, 0, &[END]).await;
         wait_for_version(&cluster, 0, |version| version == "3.7").await;
         assert_eq!(doctor(&ports, "")["wayBack"]["open"], false);
         must(&ports, "downgrade enable 3.6");
@@ -135,7 +137,7 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
 
         cluster.kill(0);
         restore(&cluster, 0, &saved);
-        cluster.members[0].args = vec![HOLD.to_owned()];
+        cluster.members[0].args.clear();
         cluster.run(0);
         cluster.wait_ready().await;
         wait_for_version(&cluster, 0, |version| version == "3.6").await;
@@ -144,7 +146,6 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
         let way_back = &doctor(&ports, "")["wayBack"];
         assert_eq!((&way_back["open"], &way_back["clusterVersion"]), (&true.into(), &"3.6".into()));
         cluster.kill(0);
-        cluster.members[0].args.clear();
         cluster.members[0].binary = Some(etcd);
         cluster.run(0);
         cluster.wait_ready().await;
@@ -152,6 +153,7 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
         cluster.kill(0);
         restore(&cluster, 0, &saved);
         cluster.members[0].binary = None;
+        cluster.members[0].args = vec![END.to_owned()];
         cluster.run(0);
         cluster.wait_ready().await;
         wait_for_version(&cluster, 0, |version| version == "3.7").await;
@@ -159,16 +161,66 @@ fn dropping_the_flag_ends_the_hold_and_a_restore_does_not() {
 }
 
 #[test]
-fn a_misspelled_hold_counts_and_no_advice_ends_the_way_back() {
+fn doctor_explains_a_hold_by_default_and_no_advice_ends_the_way_back() {
     let Some(etcd) = etcd("3.5.18") else { return };
     rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &[]).await;
-        cluster.members[0].env.push(("ETCD_HOLD_CLUSTER_VERSION", "true".into()));
         swap(&mut cluster, 0, &["--experimental-initial-corrupt-check=true"]).await;
-        assert_eq!(doctor(&cluster.client_ports(), "")["wayBack"]["clusterVersion"], "3.5");
-        let log = cluster.members[0].log_text();
         wait_metric(&cluster, 0, "quorate_cluster_version_held", 1.0).await;
-        assert!(log.contains("is misspelled") && log.contains("keep this name while"), "{log}");
+        let way_back = doctor(&cluster.client_ports(), "")["wayBack"].to_string();
+        for wanted in ["etcd 3.5 is open", "1,000 leases", END] {
+            assert!(way_back.contains(wanted), "{wanted}: {way_back}");
+        }
+        let log = cluster.members[0].log_text();
+        assert!(log.contains("keep this name while"), "{log}");
+    });
+}
+
+#[test]
+fn a_new_cluster_holds_nothing() {
+    rig::run(async {
+        let cluster = start(None, 1, &[]).await;
+        let way_back = doctor(&cluster.client_ports(), "")["wayBack"].to_string();
+        assert!(way_back.contains("version is 3.7") && !way_back.contains("hold"), "{way_back}");
+    });
+}
+
+/// Whether any file of the member's WAL has `text`.
+fn is_in_wal(cluster: &Cluster, text: &str) -> bool {
+    std::fs::read_dir(cluster.members[0].data.join("member/wal")).unwrap().any(|entry| {
+        let bytes = std::fs::read(entry.unwrap().path()).unwrap_or_default();
+        String::from_utf8_lossy(&bytes).contains(text)
+    })
+}
+
+#[test]
+fn at_version_3_4_a_password_enters_the_wal_only_on_request() {
+    let Some(etcd) = etcd("3.4") else { return };
+    rig::run(async {
+        let mut cluster = start(Some(&etcd), 1, &[]).await;
+        let ports = cluster.client_ports();
+        must(&ports, "user add old:secret");
+        for flags in [&[][..], &["--under-deployer"]] {
+            swap(&mut cluster, 0, flags).await;
+            for line in ["user add new:by-default", "user passwd old --interactive=false"] {
+                let output = ctl(&ports, line, "by-default\n");
+                let said = String::from_utf8_lossy(&output.stderr);
+                assert!(said.contains(END) && said.contains("version=true"), "{line}: {output:?}");
+            }
+        }
+        must(&ports, "user add certified --no-password");
+        assert!(doctor(&ports, "")["wayBack"].to_string().contains("new passwords are refused"));
+
+        swap(&mut cluster, 0, &[HOLD]).await;
+        must(&ports, "user add asked:on-request");
+
+        swap(&mut cluster, 0, &[END]).await;
+        wait_for_version(&cluster, 0, |version| version == "3.7").await;
+        must(&ports, "user add new:after-the-hold");
+        cluster.terminate(0).await;
+        let found =
+            ["by-default", "on-request", "after-the-hold"].map(|it| is_in_wal(&cluster, it));
+        assert_eq!(found, [false, true, false]);
     });
 }
 
@@ -178,7 +230,7 @@ fn v2_keys_keep_etcd_3_7_from_taking_the_data_back() {
     rig::run(async {
         let mut cluster = start(Some(&etcd), 1, &["--enable-v2"]).await;
         super::rehearse::set_v2_key(cluster.client_ports()[0]);
-        swap(&mut cluster, 0, &[]).await;
+        swap(&mut cluster, 0, &[END]).await;
         launcher::wait_for("the v2 keys", || {
             let text = doctor(&cluster.client_ports(), "")["wayBack"].to_string();
             if text.contains("keys of the v2 API") { Ok(()) } else { Err(text) }

@@ -1,5 +1,5 @@
-//! Tests migration from etcd and back: `ctl doctor`, `quorate rehearse` and
-//! `--hold-cluster-version`.
+//! Tests migration from etcd and back: `ctl doctor`, `quorate rehearse` and the hold of the
+//! cluster version.
 
 pub mod doctor;
 mod gauge;

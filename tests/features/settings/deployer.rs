@@ -1,6 +1,6 @@
 //! Tests the defaults of `--under-deployer`, and of the name `etcd`.
 
-use super::loader::{Answer, Written, file, load, served};
+use super::loader::{Answer, beside, file, load, served};
 use crate::kit::process::Setup;
 use crate::kit::tools;
 
@@ -13,11 +13,6 @@ fn outcome(answer: Answer) -> (bool, bool) {
     (config.extra().hold_cluster_version, config.extra().auto_repair_empty)
 }
 
-fn beside(text: &str, flags: &[&str], env: &[(&str, &str)]) -> Answer {
-    let written = Written::new(text);
-    load(&[&["--config-file", written.path.to_str().unwrap()], flags].concat(), env)
-}
-
 #[test]
 fn the_defaults_follow_a_flag_a_variable_or_a_key() {
     assert_eq!(outcome(load(&[], &[])), (false, true));
@@ -25,10 +20,8 @@ fn the_defaults_follow_a_flag_a_variable_or_a_key() {
         load(&["--under-deployer"], &[]),
         load(&[], &[IMAGE]),
         load(&["--under-deployer"], &[IMAGE]),
-        load(&[], &[("ETCD_UNDER_DEPLOYER", "true")]),
-        load(&[], &[("quorate_under_deployer", "true")]),
         file("under-deployer: true"),
-        file("under_deployer: true"),
+        beside("under-deployer: false", &[], &[IMAGE]),
         beside("name: m", &["--under-deployer"], &[]),
         beside("name: m", &[], &[IMAGE]),
         beside("name: m", &[], &[("ETCD_QUORATE_UNDER_DEPLOYER", "true")]),
@@ -38,11 +31,10 @@ fn the_defaults_follow_a_flag_a_variable_or_a_key() {
 }
 
 #[test]
-fn a_flag_or_a_key_overrides_the_variable_of_the_image() {
+fn a_flag_overrides_the_variable_of_the_image() {
     for answer in [
         load(&["--under-deployer=false"], &[IMAGE]),
         beside("name: m", &["--under-deployer=false"], &[IMAGE]),
-        beside("under-deployer: false", &[], &[IMAGE]),
     ] {
         assert_eq!(outcome(answer), (false, true));
     }
@@ -54,7 +46,6 @@ fn one_setting_ends_the_hold_in_whatever_way_the_deployer_passes_it() {
         load(&["--hold-cluster-version=false"], &[IMAGE]),
         load(&[], &[IMAGE, (HOLD, "false")]),
         load(&[], &[IMAGE, ("ETCD_QUORATE_HOLD_CLUSTER_VERSION", "false")]),
-        load(&[], &[IMAGE, ("ETCD_HOLD_CLUSTER_VERSION", "false")]),
         beside("hold-cluster-version: false", &[], &[IMAGE]),
         beside("name: m", &["--hold-cluster-version=false"], &[IMAGE]),
         beside("name: m", &[], &[IMAGE, (HOLD, "false")]),
@@ -69,7 +60,7 @@ fn one_setting_ends_the_hold_in_whatever_way_the_deployer_passes_it() {
 fn a_setting_without_a_value_changes_no_default() {
     for answer in [
         load(&[], &[IMAGE, (HOLD, ""), ("QUORATE_AUTO_REPAIR_EMPTY", "")]),
-        load(&[], &[IMAGE, ("ETCD_HOLD_CLUSTER_VERSION", ""), ("ETCD_QUORATE_UNDER_DEPLOYER", "")]),
+        load(&[], &[IMAGE, ("ETCD_QUORATE_UNDER_DEPLOYER", "")]),
         beside(
             "hold-cluster-version:\nauto-repair-empty:\nunder-deployer:",
             &[],

@@ -1,47 +1,43 @@
-//! Tests variant spellings of `--hold-cluster-version`.
+//! Tests what the settings say about the hold of the cluster version.
 
-use super::loader::{Answer, file, load, served};
+use quorate_config::{ConfigError, Hold, Notice};
 
-/// Whether the version is held, and whether a warning names a misspelling.
-fn outcome(answer: Answer) -> (bool, bool) {
-    let (config, _) = served(answer);
-    let extra = config.extra();
-    (extra.hold_cluster_version, extra.warnings.iter().any(|it| it.contains("is misspelled")))
+use super::loader::{Answer, beside, file, load, served};
+
+const VARIABLE: &str = "QUORATE_HOLD_CLUSTER_VERSION";
+
+fn hold(answer: Answer) -> Hold {
+    served(answer).0.hold()
 }
 
 #[test]
-fn a_setting_that_resembles_the_hold_counts_with_a_warning() {
-    for name in [
-        "ETCD_HOLD_CLUSTER_VERSION",
-        "ETCD_EXPERIMENTAL_HOLD_CLUSTER_VERSION",
-        "QUORATE_HOLD_CLUSTERVERSION",
-        "quorate_hold_cluster_version",
-        "HOLD_CLUSTER_VERSION",
-        "QUORATE_HOLD_VERSION",
-        "ETCD_HOLD_VERSION",
-        "QUORATE_CLUSTER_VERSION_HOLD",
-        "QUORATE_HOLD_CLUSTER_VERISON",
-        "QUORATE_HOLD_CLUSTER_VERSIONS",
-        "QUORATE_HOLD_CLUSER_VERSION",
-        "QUORATE_HOLT_CLUSTER_VERSION",
-    ] {
-        assert_eq!(outcome(load(&[], &[(name, "true")])), (true, true), "{name}");
-        assert_eq!(outcome(load(&[], &[(name, "false")])), (false, true), "{name}");
+fn only_a_given_false_ends_the_hold() {
+    for answer in [load(&[], &[]), load(&[], &[(VARIABLE, "")]), file("hold-cluster-version:")] {
+        assert_eq!(hold(answer), Hold::Default);
     }
-    for flag in ["--hold_cluster_version", "--experimental-hold-cluster-version=true"] {
-        assert_eq!(outcome(load(&[flag], &[])), (true, true), "{flag}");
-    }
-    for text in
-        ["hold_cluster_version: true", "hold-version: true", "quorate: {holdClusterVersion: true}"]
-    {
-        assert_eq!(outcome(file(text)), (true, true), "{text}");
+    assert_eq!(hold(load(&["--under-deployer"], &[])), Hold::Deployer);
+    for (value, expected) in [("true", Hold::Asked), ("false", Hold::Ended)] {
+        let flag = format!("--hold-cluster-version={value}");
+        for answer in [
+            load(&[&flag], &[]),
+            load(&[&flag, "--under-deployer"], &[]),
+            load(&[], &[(VARIABLE, value)]),
+            file(&format!("hold-cluster-version: {value}")),
+            beside("name: m", &[&flag], &[]),
+            beside("name: m", &[], &[(VARIABLE, value)]),
+        ] {
+            assert_eq!(hold(answer), expected);
+        }
     }
 }
 
 #[test]
-fn the_right_spelling_has_no_warning_and_another_word_does_not_count() {
-    assert_eq!(outcome(load(&[], &[("QUORATE_HOLD_CLUSTER_VERSION", "true")])), (true, false));
-    for name in ["NO_HOLD_CLUSTER_VERSION", "HOLD_VERSION", "HOLD", "ETCD_HOLDER_SERVICE_HOST"] {
-        assert_eq!(outcome(load(&[], &[(name, "true")])), (false, false), "{name}");
-    }
+fn a_misspelled_hold_is_an_unknown_setting() {
+    let name = "ETCD_HOLD_CLUSTER_VERSION".to_owned();
+    let (config, notices) = served(load(&[], &[(&name, "false")]));
+    assert_eq!(config.hold(), Hold::Default);
+    assert!(notices.contains(&Notice::VariableUnknown { name }), "{notices:?}");
+    assert_eq!(hold(file("hold_cluster_version: false")), Hold::Default);
+    let refused = load(&["--hold_cluster_version"], &[]).0;
+    assert!(matches!(refused, Err(ConfigError::UnknownFlag(_))), "{refused:?}");
 }

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use crate::kit::process::binary;
 use quorate_config::flags::{FILE_ONLY, FLAGS, Flag, Group};
+use quorate_config::slot::Slot;
 use quorate_config::{
     Asked, AuthToken, Config, ConfigError, Gate, LogFormat, LogLevel, LogOutput, MetricsDetail,
     Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
@@ -70,6 +71,12 @@ impl Written {
 
 pub fn file(text: &str) -> Answer {
     Written::new(text).load()
+}
+
+/// Loads flags and variables beside a file with `text`.
+pub fn beside(text: &str, flags: &[&str], env: &[(&str, &str)]) -> Answer {
+    let written = Written::new(text);
+    load(&[&["--config-file", written.path.to_str().unwrap()], flags].concat(), env)
 }
 
 #[track_caller]
@@ -354,17 +361,118 @@ fn a_retention_that_may_mean_months_expires_nothing() {
 }
 
 #[test]
-fn backup_settings_beside_a_file_are_named() {
-    let written = Written::new("quorate: {backup-check-interval: 5m}");
-    let path = written.path.to_str().unwrap();
-    let (config, _) = served(load(
-        &["--backup-to=file:///b", "--config-file", path],
-        &[("QUORATE_BACKUP_PUBLIC_KEY", "key"), ("QUORATE_BACKUP_RETENTION", "")],
-    ));
-    let named: Vec<_> =
-        config.extra().warnings.iter().filter_map(|it| it.split(' ').next()).collect();
-    assert_eq!(named, ["--backup-to", "QUORATE_BACKUP_PUBLIC_KEY"]);
-    assert_eq!(config.extra().backup_check_interval.as_secs(), 300);
+fn a_flag_outranks_a_variable_which_outranks_the_file() {
+    const VARIABLE: &str = "QUORATE_BACKUP_PUBLIC_KEY";
+    let key = |text: &str, flags: &[&str], env: &[(&str, &str)]| {
+        let (config, _) = served(beside(&format!("backup-to: file:///b\n{text}"), flags, env));
+        config.backup().expect("the file's other keys count").public_key.clone()
+    };
+    let (in_file, flag, unset) =
+        ("backup-public-key: file", "--backup-public-key=flag", "--backup-public-key=");
+    assert_eq!(key("", &[flag], &[]), "flag");
+    assert_eq!(key("", &[], &[(VARIABLE, "variable")]), "variable");
+    assert_eq!(key(in_file, &[flag], &[(VARIABLE, "variable")]), "flag");
+    assert_eq!(key(in_file, &[], &[(VARIABLE, "variable")]), "variable");
+    assert_eq!(key(in_file, &[], &[("ETCD_QUORATE_BACKUP_PUBLIC_KEY", "long")]), "long");
+    // An unset shell variable hides nothing.
+    assert_eq!(key(in_file, &[unset], &[(VARIABLE, "")]), "file");
+    assert_eq!(key(in_file, &[flag, unset], &[(VARIABLE, "variable")]), "variable");
+    for (given, expected) in [(flag, "flag"), (unset, "variable")] {
+        let (config, _) = served(load(&[given], &[(VARIABLE, "variable")]));
+        assert_eq!(config.extra().backup.public_key, expected, "without a file");
+    }
+}
+
+#[test]
+fn every_own_setting_has_the_same_effect_beside_a_file() {
+    let outcome = |(asked, _): Answer| asked.map_err(|error| error.to_string());
+    for flag in FLAGS.iter().filter(|flag| flag.group == Group::Own) {
+        let value = match (flag.slot)(&mut Config::default()) {
+            Slot::Bool(default) => (!*default).to_string(),
+            Slot::Uint(_) | Slot::Int(_) => "70000000".to_owned(),
+            Slot::Options(_) => "cache-bytes=7".to_owned(),
+            _ => "7s".to_owned(),
+        };
+        let arg = format!("--{}={value}", flag.name);
+        let alone = outcome(load(&[&arg], &[]));
+        assert_ne!(alone, outcome(file("")), "{arg} has no effect");
+        assert_eq!(outcome(beside("", &[&arg], &[])), alone, "{arg}");
+        assert_eq!(outcome(beside("", &[], &[(&flag.env(), &value)])), alone, "{}", flag.env());
+    }
+}
+
+#[test]
+fn beside_a_file_only_own_variables_are_checked() {
+    let env = [("ETCD_MAX_WALS", "x"), ("ETCD_ENABLE_V2", "true"), ("QUORATE_BACKUP_KEY", "k")];
+    let (config, notices) = served(beside("name: m", &["--name=other"], &env));
+    assert_eq!(config, served(file("name: m")).0);
+    let unknown = |notice: &&Notice| matches!(notice, Notice::VariableUnknown { .. });
+    let unknown = Vec::from_iter(notices.iter().filter(unknown));
+    assert_eq!(unknown, [&Notice::VariableUnknown { name: "QUORATE_BACKUP_KEY".to_owned() }]);
+    let refused = beside("name: m", &[], &[("QUORATE_AUTO_REPAIR", "x")]).0;
+    assert!(matches!(refused, Err(ConfigError::VariableValue { .. })), "{refused:?}");
+}
+
+#[test]
+fn no_shipped_file_pins_a_default_that_depends_on_the_cluster() {
+    let root = Path::new(env!("CARGO_MANIFEST_DIR"));
+    let mut paths = vec![root.join("config"), root.join("deploy")];
+    while let Some(path) = paths.pop() {
+        if path.is_dir() {
+            paths.extend(fs::read_dir(path).unwrap().map(|entry| entry.unwrap().path()));
+        } else if path.extension().is_none_or(|extension| extension != "md") {
+            let text = String::from_utf8_lossy(&fs::read(&path).unwrap()).to_lowercase();
+            for line in text.replace('_', "-").lines().filter(|it| !it.trim().starts_with('#')) {
+                let sets = |key| line.contains(key);
+                assert!(!sets("hold-cluster-version") && !sets("bump-amount"), "{path:?}: {line}");
+            }
+        }
+    }
+}
+
+/// etcd 3.7.5 starts with each of these values, and etcd 3.8 has the gate.
+#[test]
+fn values_that_etcd_takes_are_taken() {
+    const JWT: &str = "--auth-token=jwt,sign-method=HS256";
+    for (given, meant) in [
+        ("--log-level=warning", "--log-level=warn"),
+        ("--log-level=WARNING", "--log-level=warn"),
+        ("--log-outputs=file:///var/q.log", "--log-outputs=/var/q.log"),
+        ("--feature-gates=NonBlockingDefrag=true", "--feature-gates="),
+        ("--feature-gates=NonBlockingDefrag=false,AllAlpha=true", "--feature-gates=AllAlpha=true"),
+        ("--backend-batch-limit=-1", "--backend-batch-limit=0"),
+        ("--compaction-batch-limit=-1", "--compaction-batch-limit=0"),
+        ("--auto-compaction-retention=-5m", "--auto-compaction-retention=0"),
+        ("--downgrade-check-time=-1s", "--downgrade-check-time=5s"),
+        (&*format!("{JWT},ttl="), &*format!("{JWT},ttl=5m")),
+    ] {
+        let (mut given, meant) = (flags(&[given]), flags(&[meant]));
+        given.given = meant.given.clone();
+        assert_eq!(given, meant);
+    }
+    for name in [
+        "backend-batch-interval",
+        "compaction-sleep-interval",
+        "discovery-dial-timeout",
+        "grpc-keepalive-interval",
+        "grpc-keepalive-min-time",
+        "grpc-keepalive-timeout",
+        "raft-read-timeout",
+        "warning-apply-duration",
+        "watch-progress-notify-interval",
+    ] {
+        let (flag, zero) =
+            (quorate_config::flags::find(name).unwrap(), flags(&[&format!("--{name}=0")]));
+        assert_eq!(flags(&[&format!("--{name}=-1s")]), zero, "{name}");
+        assert_eq!(served(load(&[], &[(&flag.env(), "-1s")])).0, zero, "{name}");
+        if flag.key() == Some(name) {
+            assert_eq!(served(file(&format!("{name}: -1"))).0, zero, "{name}");
+        }
+    }
+    let json = r#"{"maxage": 1, "maxage": 2, "MaxSize": 7, "maxbackups": -1, "compress": null}"#;
+    let json = format!("--log-rotation-config-json={json}");
+    let rotation = flags(&["--enable-log-rotation", "--log-outputs=q.log", &json]).log.rotation;
+    assert_eq!(rotation, Some(Rotation { maxsize: 7, maxage: 2, ..Rotation::default() }));
 }
 
 #[test]
@@ -593,10 +701,7 @@ fn a_file_with_wrong_values_is_refused_by_key() {
             "engine: redb\nengine-options: {cache: 5}",
             r#"quorate: engine-options: unknown option "cache" of engine redb; it has cache-bytes, reclaim-mib-per-second, compression"#,
         ),
-        (
-            "warning-apply-duration: -1",
-            "--warning-apply-duration must not be negative (set to -1ns)",
-        ),
+        ("corrupt-check-time: -1", "--corrupt-check-time must not be negative (set to -1ns)"),
     ] {
         assert_eq!(file_refused(text), error, "{text}");
     }
@@ -705,10 +810,7 @@ fn rules_are_told_in_the_words_of_etcd() {
             &["--compact-hash-check-time=-90s"],
             "--compact-hash-check-time must be >0 (set to -1m30s)",
         ),
-        (
-            &["--grpc-keepalive-timeout=-1s"],
-            "--grpc-keepalive-timeout must not be negative (set to -1s)",
-        ),
+        (&["--scrub-interval=-1s"], "--scrub-interval must not be negative (set to -1s)"),
         (
             &["--tls-min-version=TLS1.1"],
             r#"unexpected TLS version "TLS1.1" (must be one of: TLS1.2, TLS1.3)"#,
@@ -974,7 +1076,7 @@ fn the_first_start_checks_the_own_entry() {
 #[test]
 fn every_flag_takes_its_default_back() {
     for flag in FLAGS.iter().filter(|flag| !matches!(flag.name, "config-file" | "version")) {
-        let default = (flag.slot)(&mut Config::default()).print();
+        let default = flag.default_text();
         if default.is_empty() {
             continue; // an empty list is not a list with nothing in it
         }
@@ -1087,10 +1189,10 @@ fn single_lists_every_supported_key_with_its_default() {
     assert_eq!(config, Config::default());
     // Without effect on a member that this release can serve; the engine, which a sample must not
     // force upon a directory that holds another one; and what has another default with a certain
-    // kind of discovery, other listen URLs, or another number of voters.
+    // kind of discovery, other listen URLs, another number of voters, or another cluster version.
     let idle = |flag: &Flag| {
         matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console")
-            || flag.name == "force-new-cluster-bump-amount"
+            || matches!(flag.name, "force-new-cluster-bump-amount" | "hold-cluster-version")
     };
     let in_files_alone = FILE_ONLY.iter().map(|only| only.key);
     let supported: BTreeSet<String> = FLAGS
@@ -1176,16 +1278,4 @@ fn a_volume_of_the_chart_has_room_for_the_default_quota() {
     let quota = Config::default().storage.quota();
     let needed = quota.physical.unwrap() + 2 * quota.live.unwrap() + (1 << 30);
     assert!(size.parse::<u64>().unwrap() << 30 >= needed, "{size} GiB are too few");
-}
-
-#[test]
-fn the_hold_of_the_cluster_version_counts_beside_a_file() {
-    const VARIABLE: &str = "QUORATE_HOLD_CLUSTER_VERSION";
-    let written = Written::new("name: m");
-    let beside = format!("--config-file={}", written.path.display());
-    let holds = |loaded| served(loaded).0.extra().hold_cluster_version;
-    assert!(!holds(load(&[], &[])) && !holds(load(&[&beside], &[(VARIABLE, "false")])));
-    assert!(holds(file("hold-cluster-version: true")));
-    assert!(holds(load(&[&beside, "--hold-cluster-version"], &[])));
-    assert!(holds(load(&[&beside], &[(VARIABLE, "true")])));
 }

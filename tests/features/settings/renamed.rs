@@ -131,7 +131,9 @@ fn old_defaults_and_invalid_old_keys_change_nothing() {
         ),
         ("debug: 7", "debug is deprecated and ignored, because 7 is invalid; use log-level: debug"),
     ] {
-        assert_eq!(outcome(file(text)), (Config::default(), vec![warning.to_owned()]));
+        let warning =
+            format!("{warning}, but keep this name while you may go back to an older etcd");
+        assert_eq!(outcome(file(text)), (Config::default(), vec![warning]));
     }
     let env = [
         ("ETCD_DISCOVERY_FALLBACK", "proxy"),

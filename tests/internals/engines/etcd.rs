@@ -95,12 +95,9 @@ fn a_directory_of_etcd_is_opened_in_place() {
     let status: Value = serde_json::from_str(&written(&output)).unwrap();
     // 150 puts, a deletion, one more put, and ours.
     assert_eq!(status["revision"], 154, "{status}");
-    // The cluster now has the version of its only member. An older etcd refuses it and changes
-    // nothing.
-    let mut etcd = Setup::etcd_on(&data, &["--logger=zap"]).spawn();
-    let ended = etcd.wait();
-    let said = etcd.log_text();
-    assert!(!ended.success() && said.contains("invalid downgrade"), "{said}");
+    // The version is held, so etcd takes the directory back.
+    let etcd = Setup::etcd_on(&data, &[]).start();
+    assert_eq!(etcd.must(&["get", "ours", "--print-value-only"]), "too\n");
 }
 
 #[test]

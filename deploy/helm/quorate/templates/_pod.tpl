@@ -125,8 +125,6 @@ env:
   {{- if .Values.recoverFrom }}
   - name: ETCD_FORCE_NEW_CLUSTER
     value: "true"
-  - name: ETCD_FORCE_NEW_CLUSTER_BUMP_AMOUNT
-    value: "1000000000"
   {{- end }}
   - name: ETCD_LOG_LEVEL
     value: {{ .Values.logLevel }}

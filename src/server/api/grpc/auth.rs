@@ -33,13 +33,26 @@ impl Auth {
 
     /// Returns the plaintext password and clears it in the request, so that the raft log gets only
     /// the hash. If etcd 3.4 may apply the log, the plaintext stays in the request, because 3.4
-    /// ignores the hash and would set an empty password.
-    fn take_password(&self, password: &mut String) -> String {
-        if self.0.member.needs_etcd_3_4_compat() {
-            password.clone()
-        } else {
-            std::mem::take(password)
+    /// ignores the hash and would set an empty password. A mere default does not justify that.
+    async fn take_password(
+        &self,
+        password: &mut String,
+        principal: &Principal,
+        asked: AccessRequest<'_>,
+    ) -> Result<String, Status> {
+        let member = &self.0.member;
+        if password.is_empty() || !member.needs_etcd_3_4_compat() {
+            return Ok(std::mem::take(password));
         }
+        if member.is_etcd_wanted() {
+            return Ok(password.clone());
+        }
+        self.0.permit_now(principal, asked).await?;
+        Err(Status::failed_precondition(
+            "etcdserver: the cluster version is held at 3.4, so a new password would enter the WAL \
+             in clear: restart all members with --hold-cluster-version=false, which ends the way \
+             back to etcd 3.4, or with --hold-cluster-version=true, which accepts such passwords",
+        ))
     }
 }
 
@@ -107,10 +120,12 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let run = |mut add: pb::AuthUserAddRequest, principal| async move {
-            let clear = self.take_password(&mut add.password);
-            if !add.options.is_some_and(|options| options.no_password) {
-                add.hashed_password =
-                    self.0.hash_password(clear, &principal, AccessRequest::UserAdd).await?;
+            if add.options.is_some_and(|options| options.no_password) {
+                add.password.clear();
+            } else {
+                let asked = AccessRequest::UserAdd;
+                let clear = self.take_password(&mut add.password, &principal, asked).await?;
+                add.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
             validate::user_add(&add).map_err(status::of)?;
             self.propose(&principal, Command::AuthUserAdd(add)).await
@@ -144,9 +159,9 @@ impl pb::auth_server::Auth for Auth {
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let run = |mut change: pb::AuthUserChangePasswordRequest, principal| async move {
-            let clear = self.take_password(&mut change.password);
+            let asked = AccessRequest::UserChangePassword;
+            let clear = self.take_password(&mut change.password, &principal, asked).await?;
             if !clear.is_empty() {
-                let asked = AccessRequest::UserChangePassword;
                 change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
             if change.password.is_empty() && self.0.member.needs_etcd_3_4_compat() {

@@ -15,6 +15,7 @@
 //! | `space_manager` | the start | It is only an address, which writers on nearly every thread need |
 //! | `raft` | raft | Health and leader checks work while raft or the WAL hangs |
 //! | `reachable`, `progress_ledger`, `same_restore` | peer connections | Handshakes never wait for raft |
+//! | `has_reached_own_version` | whoever asks for the hold | Peers ask for the version without a mailbox |
 //! | `refusals` | transport, applier | A refusal of an older client wakes no actor |
 //! | `reclaiming` | defragmentation, applier, committer | It guards files during blocking work |
 //! | `exit` | any part that fails | A failure must bypass the mailboxes, so that nothing more is acknowledged |
@@ -40,12 +41,13 @@ mod v2;
 
 use std::collections::BTreeMap;
 use std::hash::BuildHasher as _;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwap;
 use engine_api::Engine;
 use parking_lot::Mutex;
+use quorate_config::Hold;
 use quorate_core::admission::MemoryPlan;
 use quorate_core::cluster::membership::Version;
 use quorate_core::cluster::reconfig::{Connectivity, STABLE_AFTER};
@@ -115,8 +117,11 @@ pub struct Shared {
     pub committed_at_start: Index,
     /// The revision at startup, if this member bootstrapped the cluster together with others.
     pub founding_revision: Option<i64>,
-    /// Whether this member runs with `--hold-cluster-version`.
-    pub holds_version: bool,
+    /// How this member holds the cluster version.
+    pub hold: Hold,
+    /// Whether this process has served the cluster at its own version, which ends a hold by
+    /// default.
+    has_reached_own_version: AtomicBool,
     /// Where readers of the engine report corruption. Startup replaces the default.
     pub exit: Exit,
     /// The memory budget and the reader threads. Startup replaces the default.
@@ -182,7 +187,8 @@ impl Shared {
             disarmed_live: AtomicU64::new(0),
             committed_at_start: applied,
             founding_revision: None,
-            holds_version: false,
+            hold: Hold::Default,
+            has_reached_own_version: AtomicBool::new(false),
             exit: Exit::new().0,
             scheduler: Scheduler::new(MemoryPlan::default(), !blocks_here()),
             limiter: Arc::default(),

@@ -171,7 +171,7 @@ impl Start {
         let mut shared =
             Shared::started_at(found.cluster_id, found.member_id, published, unix_ms, seed);
         shared.exit = exit.clone();
-        shared.holds_version = self.config.extra().hold_cluster_version;
+        shared.hold = self.config.hold();
         if self.has_lineage {
             let revision = found.machine.store.now().revision();
             shared.founding_revision = founder.filter(|it| !it.is_alone()).map(|_| revision);

@@ -1,5 +1,5 @@
-//! Tests that `--hold-cluster-version` keeps the cluster version down. The simulator has no etcd,
-//! so a cluster gets its older version from a downgrade, which is then cancelled.
+//! Tests that the hold keeps the cluster version down. The simulator has no etcd, so a cluster gets
+//! its older version from a downgrade, which is cancelled while a member has the flag.
 
 use std::time::Duration;
 
@@ -52,15 +52,20 @@ async fn stays_held(operator: &Operator, when: &str) {
     assert!(has_version(operator, 6), "the cluster version has risen {when}");
 }
 
-async fn restart_first(operator: &Operator, holds: bool) {
-    operator.stop([0]);
-    operator.machine(0).config.extra_mut().hold_cluster_version = holds;
-    operator.start([0]);
-    operator.await_serving([0]).await;
+/// Restarts a member with this value of the flag, or without the flag.
+async fn restart(operator: &Operator, at: usize, flag: Option<bool>) {
+    operator.stop([at]);
+    {
+        let mut machine = operator.machine(at);
+        machine.config.extra_mut().hold_cluster_version = flag == Some(true);
+        machine.config.extra_mut().is_hold_given = flag.is_some();
+    }
+    operator.start([at]);
+    operator.await_serving([at]).await;
 }
 
-async fn rises_without_the_flag(operator: &Operator) {
-    restart_first(operator, false).await;
+async fn rises_once_the_hold_is_ended(operator: &Operator) {
+    restart(operator, 0, Some(false)).await;
     sleep(CHECK + TICK).await;
     assert!(has_version(operator, 7), "the cluster version does not rise");
 }
@@ -73,9 +78,9 @@ fn a_follower_holds_the_cluster_version_also_while_it_is_down() {
         stays_held(operator, "under a leader without the flag").await;
         operator.stop([0]);
         stays_held(operator, "while its holder is down").await;
-        restart_first(operator, true).await;
+        restart(operator, 0, Some(true)).await;
         stays_held(operator, "at a restart").await;
-        rises_without_the_flag(operator).await;
+        rises_once_the_hold_is_ended(operator).await;
     });
 }
 
@@ -83,8 +88,49 @@ fn a_follower_holds_the_cluster_version_also_while_it_is_down() {
 fn a_single_member_holds_the_cluster_version_across_a_restart() {
     operate(Layout::Founded(1), first_holds, async |operator| {
         lower_version(operator).await;
-        restart_first(operator, true).await;
+        restart(operator, 0, Some(true)).await;
         stays_held(operator, "at a restart").await;
-        rises_without_the_flag(operator).await;
+        rises_once_the_hold_is_ended(operator).await;
     });
+}
+
+#[test]
+fn an_older_version_is_held_by_default_until_all_members_end_the_hold() {
+    for size in [1, 3] {
+        operate(Layout::Founded(size), first_holds, async move |operator| {
+            lower_version(operator).await;
+            // With this start's entry, every WAL records the end of the downgrade as committed.
+            restart(operator, 0, Some(true)).await;
+            for at in (0..size).rev() {
+                restart(operator, at, None).await;
+            }
+            stays_held(operator, "without any flag").await;
+            for at in 1..size {
+                restart(operator, at, Some(false)).await;
+                lead(operator, at).await;
+                stays_held(operator, "before the last member has ended the hold").await;
+            }
+            rises_once_the_hold_is_ended(operator).await;
+        });
+    }
+}
+
+#[test]
+fn the_default_neither_ends_a_downgrade_nor_holds_a_cancelled_one() {
+    operate(
+        Layout::Founded(3),
+        |_| (),
+        async |operator| {
+            operator.until("the cluster has a version", || has_version(operator, 7)).await;
+            downgrade(operator, DowngradeAction::Enable).await;
+            operator.until("the version is lowered", || has_version(operator, 6)).await;
+            restart(operator, 1, None).await;
+            stays_held(operator, "during a downgrade").await;
+            let now = operator.world.process(0).unwrap().access.member.now();
+            assert!(now.members.downgrade.is_some(), "the downgrade has ended without any etcd");
+            downgrade(operator, DowngradeAction::Cancel).await;
+            sleep(CHECK + TICK).await;
+            assert!(has_version(operator, 7), "the cluster version does not rise");
+        },
+    );
 }
