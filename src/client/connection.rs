@@ -193,7 +193,7 @@ impl Dialer {
         if !self.speaks_tls(&endpoint) {
             return Ok(Either::Left(stream));
         }
-        let name = self.0.tls.name_of(&endpoint).map_err(io::Error::other)?;
+        let name = self.0.tls.name_of(&endpoint);
         self.0.tls.client.connect(name, stream).await.map(Either::Right)
     }
 
@@ -222,7 +222,7 @@ impl Dialer {
                 return begun.map_err(|error| failed(error.to_string()));
             }
             let tls = &self.0.tls;
-            let name = tls.name_of(endpoint).map_err(failed)?;
+            let name = tls.name_of(endpoint);
             let stream = tls.client.connect(name, stream).await;
             let stream = stream.map_err(|error| failed(reason(&error)))?;
             let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);

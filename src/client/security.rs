@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use quorate_net::tls::{
-    AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
+    AllowedNames, Client, ClientSettings, Pair, Policy, Source, TlsError, Trust,
 };
 
 use super::endpoint::{Endpoint, Scheme};
@@ -94,10 +94,8 @@ impl Tls {
     }
 
     /// Returns the name that the server's certificate must be valid for.
-    pub(super) fn name_of(&self, endpoint: &Endpoint) -> Result<ServerName<'static>, String> {
-        let name = self.server_name.as_deref().unwrap_or_else(|| endpoint.certified_name());
-        ServerName::try_from(name.to_owned())
-            .map_err(|_| format!("{name:?} is no name that a certificate can have"))
+    pub(super) fn name_of<'a>(&'a self, endpoint: &'a Endpoint) -> &'a str {
+        self.server_name.as_deref().unwrap_or_else(|| endpoint.certified_name())
     }
 }
 
@@ -128,7 +126,6 @@ mod tests {
         let refused = Tls::new(&half, &[]).err().unwrap().to_string();
         assert_eq!(refused, "KeyFile and CertFile must both be present[key: , cert: c]");
         let tls = Tls::new(&Security::default(), &[]).unwrap();
-        let name = tls.name_of(&"[::1]:1".parse().unwrap()).unwrap();
-        assert_eq!(name.to_str(), "::1");
+        assert_eq!(tls.name_of(&"[::1]:1".parse().unwrap()), "::1");
     }
 }

@@ -14,6 +14,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use quorate_net::status_client::TLS_FIRST_BYTE;
+use quorate_net::tls::HelloFilter;
 use quorate_telemetry::logging;
 use quorate_telemetry::metrics::CertificateInUse;
 use rustls::pki_types::CertificateDer;
@@ -125,7 +126,7 @@ impl PeekedSocket {
 /// A plaintext or TLS connection.
 pub enum Stream {
     Clear(PeekedSocket),
-    Tls(Box<TlsStream<PeekedSocket>>),
+    Tls(Box<TlsStream<HelloFilter<PeekedSocket>>>),
 }
 
 impl Stream {
@@ -149,7 +150,7 @@ impl Stream {
     pub fn move_here(&mut self) -> io::Result<()> {
         let PeekedSocket { socket, .. } = match self {
             Stream::Clear(socket) => socket,
-            Stream::Tls(stream) => stream.get_mut().0,
+            Stream::Tls(stream) => &mut stream.get_mut().0.io,
         };
         if let Socket::Tcp(socket) = socket {
             *socket = TcpStream::from_std(socket.as_fd().try_clone_to_owned()?.into())?;
@@ -353,7 +354,7 @@ impl ListenerTls {
             });
         }
         let in_use = accepted.expiries.take().map(|dates| self.server.record(dates, remote.ip()));
-        accepted.stream.get_mut().0.certificate = in_use;
+        accepted.stream.get_mut().0.io.certificate = in_use;
         let common_name = accepted.leaf.as_ref().and_then(tls::common_name);
         let names_user = accepted.leaf.is_some() && self.server.names_users();
         let client = names_user.then(|| ClientCert { common_name: common_name.clone() });

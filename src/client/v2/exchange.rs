@@ -10,7 +10,7 @@ use http::{HeaderMap, HeaderValue, StatusCode, Uri, header};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
-use quorate_net::tls::{ServerName, TlsError, reason};
+use quorate_net::tls::{TlsError, reason};
 use socket2::{SockRef, TcpKeepalive};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinHandle;
@@ -266,8 +266,7 @@ impl HttpClient {
     }
 
     async fn secure(&self, endpoint: &Endpoint, io: Box<dyn Io>) -> Result<Box<dyn Io>, String> {
-        let name: ServerName<'static> = self.tls.name_of(endpoint)?;
-        match self.tls.client.connect(name, io).await {
+        match self.tls.client.connect(self.tls.name_of(endpoint), io).await {
             Ok(io) => Ok(Box::new(io)),
             Err(error) => Err(reason(&error)),
         }

@@ -2,6 +2,7 @@
 
 use std::cell::Cell;
 use std::io;
+use std::net::Ipv4Addr;
 use std::sync::Arc;
 
 use rustls::ClientConfig;
@@ -18,7 +19,7 @@ use super::files::{CaCerts, Identity, Pair, Roots, Source, WatchedFiles};
 use super::handshake_error::readable_error;
 use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
-use super::verify::{AllowedNames, ServerVerifier};
+use super::verify::{AllowedNames, DIALLED, ServerVerifier};
 
 /// The settings of a TLS client.
 pub struct ClientSettings {
@@ -161,13 +162,16 @@ impl Client {
     /// If the handshake fails. [`reason`](super::reason) formats the error.
     pub async fn connect<IO>(
         &self,
-        name: ServerName<'static>,
+        name: &str,
         io: IO,
     ) -> io::Result<tokio_rustls::client::TlsStream<IO>>
     where
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         let config: Arc<ClientConfig> = (*self.0.now().await?).clone();
-        readable_error(TlsConnector::from(config).connect(name, io)).await
+        // A name that is no host name is still verified. It is not sent, just as an address is not.
+        let sent = ServerName::try_from(name.to_owned()).unwrap_or(Ipv4Addr::UNSPECIFIED.into());
+        let handshake = readable_error(TlsConnector::from(config).connect(sent, io));
+        DIALLED.scope(name.to_owned(), handshake).await
     }
 }

@@ -5,11 +5,12 @@
 //! the presented chain.
 
 use rustc_hash::FxHashSet;
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, CertificateRevocationListDer};
+use rustls::pki_types::CertificateDer;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 use x509_parser::revocation_list::CertificateRevocationList;
+
+use super::pem;
 
 /// Serial numbers that are refused.
 #[derive(Default, Debug)]
@@ -47,9 +48,13 @@ impl RevocationLists {
             return Ok(revoked);
         }
         let mut lists = 0;
-        for list in CertificateRevocationListDer::pem_slice_iter(bytes) {
-            revoked.add(&list.map_err(|error| error.to_string())?)?;
-            lists += 1;
+        for block in pem::blocks(bytes) {
+            // To leave a damaged list out would admit the certificates that it revokes.
+            let block = block.map_err(|error| error.to_string())?;
+            if block.label == "X509 CRL" {
+                revoked.add(&block.der)?;
+                lists += 1;
+            }
         }
         if lists == 0 {
             return Err("no revocation list in it (PEM block X509 CRL)".to_owned());

@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::DistinguishedName;
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SigningKey};
 use sha2::{Digest, Sha256};
 
 use super::TlsError;
@@ -20,6 +19,7 @@ use super::certificate::Certificate;
 use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::der::{Der, SEQUENCE};
+use super::pem::{self, Block};
 
 /// The file size limit. It exceeds any reasonable CA bundle or CRL, and keeps a wrong path, such as
 /// a device, from filling the memory.
@@ -27,6 +27,8 @@ const FILE_MAX: u64 = 64 << 20;
 /// A file that changed less than this long ago can change again without a new timestamp, because
 /// file timestamps are coarser than the clock.
 const SETTLED_AFTER: Duration = Duration::from_secs(2);
+
+const NO_CERTIFICATE: &str = "no certificate in the file";
 
 /// A file, and the flag that identifies it in error messages.
 #[derive(Clone, Debug)]
@@ -77,7 +79,7 @@ pub struct Pair {
 impl Pair {
     /// Returns the certificate's common name, or `None` if it has none or cannot be read.
     pub fn common_name(&self) -> Option<String> {
-        super::common_name(&CertificateDer::from_pem_file(&self.certificate).ok()?)
+        common_name_in(&self.certificate)
     }
 
     /// Checks that the files can be loaded.
@@ -97,6 +99,12 @@ impl Pair {
         WatchedFiles::open(vec![self.certificate.clone(), self.key.clone()], parse, None)
             .map_err(|error| TlsError::File { flag: self.flag, file: error.to_string() })
     }
+}
+
+/// Returns the common name of the certificate that a program with this file presents.
+pub fn common_name_in(path: &Path) -> Option<String> {
+    let file = read_bounded(path).ok()?;
+    super::common_name(&pem::blocks(&file).flatten().find(is_certificate)?.der.into())
 }
 
 /// The trusted CAs.
@@ -143,16 +151,13 @@ impl Identity {
         key: &[u8],
         provider: &CryptoProvider,
     ) -> Result<Self, String> {
-        let chain = certificates(chain)?;
-        let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| match error {
-            pem::Error::NoItemsFound => "no unencrypted private key in the key file".to_owned(),
-            error => format!("the key file is not PEM: {error}"),
-        })?;
-        let leaf = chain.first().ok_or("no certificate in the file")?;
+        let chain = wanted(chain, is_certificate, NO_CERTIFICATE)?;
+        let chain = Vec::from_iter(chain.into_iter().map(|block| CertificateDer::from(block.der)));
+        let key = &wanted(key, is_key, "no unencrypted private key in the key file")?[0];
+        let leaf = &chain[0];
         let leaf = Certificate::parse(leaf).map_err(|error| error.to_string())?;
         leaf.key.check_strength().map_err(|error| error.to_string())?;
-        let key = provider.key_provider.load_private_key(key);
-        let key = key.map_err(|error| format!("the private key cannot be used: {error}"))?;
+        let key = private_key(&key.der, provider)?;
         // Compare the keys here, because rustls's own check cannot parse every certificate that is
         // accepted here.
         if key.public_key().is_some_and(|public| *public != *leaf.key.whole) {
@@ -163,14 +168,54 @@ impl Identity {
     }
 }
 
-/// Returns all certificates of a PEM file. Fails if there are none.
-fn certificates(bytes: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
-    let all: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(bytes).collect();
-    let all = all.map_err(|error| format!("not PEM: {error}"))?;
-    if all.is_empty() {
-        return Err("no certificate in the file".to_owned());
+fn is_certificate(block: &Block) -> bool {
+    block.label == "CERTIFICATE"
+}
+
+fn is_key(block: &Block) -> bool {
+    let is_encrypted = block.is_encrypted || block.label.starts_with("ENCRYPTED ");
+    !is_encrypted && (block.label == "PRIVATE KEY" || block.label.ends_with(" PRIVATE KEY"))
+}
+
+/// Returns the blocks of a PEM file that count. Fails with the message `none` if there are none.
+fn wanted(file: &[u8], counts: fn(&Block) -> bool, none: &str) -> Result<Vec<Block>, String> {
+    let (mut found, mut other, mut damaged) = (Vec::new(), None, None);
+    for block in pem::blocks(file) {
+        match block {
+            Ok(block) if counts(&block) => found.push(block),
+            Ok(block) => other = other.or(Some(block.label)),
+            Err(error) => damaged = damaged.or(Some(error)),
+        }
     }
-    Ok(all)
+    match (found.is_empty(), damaged, other.as_deref()) {
+        (false, None, _) => Ok(found),
+        (false, Some(error), _) => {
+            tracing::warn!(%error, "a part of a TLS file is left out");
+            Ok(found)
+        }
+        (true, Some(error), _) => Err(format!("{none}: {error}")),
+        (true, None, Some("TRUSTED CERTIFICATE")) => {
+            Err(format!("{none}: convert the TRUSTED CERTIFICATE with `openssl x509 -in FILE`"))
+        }
+        (true, None, _) => Err(none.to_owned()),
+    }
+}
+
+/// Reads a key in PKCS #8, PKCS #1 or SEC 1. As in Go, its label does not say which, and bytes
+/// behind it are ignored.
+fn private_key(der: &[u8], provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, String> {
+    let der = || Der(der).any().map_or(der, |key| key.whole).to_vec();
+    let forms = [
+        PrivateKeyDer::Pkcs8(der().into()),
+        PrivateKeyDer::Pkcs1(der().into()),
+        PrivateKeyDer::Sec1(der().into()),
+    ];
+    let key = forms.into_iter().find_map(|key| provider.key_provider.load_private_key(key).ok());
+    key.ok_or_else(|| {
+        "the private key cannot be used: want RSA with two primes and 2048 to 8192 bits, ECDSA \
+         with P-256, P-384 or P-521, or Ed25519"
+            .to_owned()
+    })
 }
 
 /// The trust store. Each certificate in it is accepted directly. Whether one can also act as a CA
@@ -188,8 +233,12 @@ impl Roots {
     /// Reads a PEM bundle.
     pub(super) fn parse(bytes: &[u8]) -> Result<Self, String> {
         let mut all = Vec::new();
-        for (nth, certificate) in certificates(bytes)?.iter().enumerate() {
-            let read = Certificate::parse(certificate);
+        // As in etcd, a certificate counts under any label. One with OpenSSL's trust settings is
+        // not read as a certificate, since these may forbid its use.
+        let counts =
+            |block: &Block| is_certificate(block) || Certificate::parse(&block.der).is_ok();
+        for (nth, block) in wanted(bytes, counts, NO_CERTIFICATE)?.iter().enumerate() {
+            let read = Certificate::parse(&block.der);
             all.push(
                 read.map_err(|error| format!("certificate {} of the file: {error}", nth + 1))?,
             );

@@ -21,12 +21,16 @@ mod files;
 mod handshake_error;
 mod handshake_limit;
 mod names;
+mod odd_name;
 mod own;
+pub mod pem;
 mod reload;
 mod self_signed;
 mod server;
 mod verify;
 
+#[cfg(test)]
+mod forms_tests;
 #[cfg(test)]
 mod tests;
 
@@ -35,14 +39,14 @@ use std::path::PathBuf;
 pub use certificate::Expiry;
 pub use cipher_suites::Policy;
 pub use client::{Client, ClientSettings, Trust};
-pub use files::{Pair, Source};
+pub use files::{Pair, Source, common_name_in};
 pub use handshake_error::{is_distrusted, readable_error, reason};
 pub use handshake_limit::{
     AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes,
 };
+pub use odd_name::HelloFilter;
 pub use own::{Fault, OwnCertificate};
 pub use reload::Observer;
-pub use rustls::pki_types::ServerName;
 pub use self_signed::{AutoError, GeneratedFiles, certificate as own_certificate};
 pub use server::{AcceptedTls, HandshakeFailure, Server, ServerSettings};
 pub use verify::{AllowedNames, Expiries, common_name};
@@ -102,11 +106,12 @@ pub fn read_certificate(der: &[u8]) -> Result<(), String> {
     signed.map_err(|error| error.to_string())
 }
 
-/// Chain building for tests/faults/fuzz.
+/// Chain building and the hiding of server names, for tests/faults/fuzz.
 #[doc(hidden)]
 pub mod fuzzing {
     use super::certificate::Certificate;
     use super::chain::{Purpose, VerifyOptions};
+    pub use super::odd_name::{as_sent, hide};
 
     /// Verifies a client's certificate at the Unix time `now_s`. All certificates are in DER.
     pub fn verify_chain(

@@ -269,6 +269,8 @@ mod tests {
         for (own, host, covered) in [
             ("a.example", "A.Example", true),
             ("a.example", "a.example.", true),
+            ("a.example.", "a.example.", true),
+            ("a.example.", "a.example", false),
             ("a.example", "b.a.example", false),
             ("*.example", "a.example", true),
             ("*.example", "a.b.example", false),

@@ -4,6 +4,7 @@ use std::cell::Cell;
 use std::io;
 use std::sync::Arc;
 
+use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, UnixTime};
 use rustls::server::{NoServerSessionStorage, ServerSessionMemoryCache};
 use rustls::sign::SingleCertAndKey;
@@ -17,6 +18,7 @@ use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::files::{CaCerts, Identity, Pair, Source, WatchedFiles};
 use super::handshake_error::{Refusal, readable_error, reason, refusal};
+use super::odd_name::{self, HelloFilter};
 use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::verify::{AllowedNames, ClientVerifier, Expiries, with_expiries};
@@ -43,6 +45,8 @@ pub struct Server(Arc<Reloader<State>>);
 /// The rustls configuration that is built from the files.
 struct State {
     config: Arc<ServerConfig>,
+    /// For the connections of [`odd_name`].
+    for_hidden_name: Arc<ServerConfig>,
     /// `None` if no client certificate is requested.
     clients: Option<Arc<ClientVerifier>>,
 }
@@ -67,6 +71,36 @@ impl Files {
         }
         let revoked = settings.revoked.as_ref().map(Source::revoked).transpose()?;
         Ok(Files { settings, identity, ca_certs, revoked, has_fault: Cell::new(false) })
+    }
+
+    fn config(
+        &self,
+        provider: Arc<CryptoProvider>,
+        clients: Option<Arc<ClientVerifier>>,
+        sessions_max: usize,
+    ) -> Result<Arc<ServerConfig>, String> {
+        let builder = ServerConfig::builder_with_provider(provider)
+            .with_protocol_versions(self.settings.policy.versions)
+            .map_err(|error| error.to_string())?;
+        let builder = match clients {
+            Some(clients) => builder.with_client_cert_verifier(clients),
+            None => builder.with_no_client_auth(),
+        };
+        let certified = self.identity.value().certified.clone();
+        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
+        config.alpn_protocols =
+            self.settings.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
+        match sessions_max {
+            0 => {
+                config.session_storage = Arc::new(NoServerSessionStorage {});
+                config.send_tls13_tickets = 0;
+            }
+            max => {
+                config.session_storage = ServerSessionMemoryCache::new(max);
+                config.send_tls13_tickets = 1;
+            }
+        }
+        Ok(Arc::new(config))
     }
 
     fn examine(&self) {
@@ -103,9 +137,6 @@ impl reload::Files for Files {
 
     fn build(&self) -> Result<State, String> {
         let Files { settings, .. } = self;
-        let builder = ServerConfig::builder_with_provider(settings.policy.provider.clone())
-            .with_protocol_versions(settings.policy.versions)
-            .map_err(|error| error.to_string())?;
         let clients = self.ca_certs.as_ref().map(|ca_certs| {
             Arc::new(ClientVerifier::new(
                 ca_certs.value().clone(),
@@ -114,33 +145,23 @@ impl reload::Files for Files {
                 &settings.policy.provider,
             ))
         });
-        let builder = match &clients {
-            Some(clients) => builder.with_client_cert_verifier(clients.clone()),
-            None => builder.with_no_client_auth(),
-        };
-        let certified = self.identity.value().certified.clone();
-        let mut config = builder.with_cert_resolver(Arc::new(SingleCertAndKey::from(certified)));
-        config.alpn_protocols =
-            settings.protocols.iter().map(|name| name.as_bytes().to_vec()).collect();
-        match settings.sessions_max {
-            0 => {
-                config.session_storage = Arc::new(NoServerSessionStorage {});
-                config.send_tls13_tickets = 0;
-            }
-            max => {
-                config.session_storage = ServerSessionMemoryCache::new(max);
-                config.send_tls13_tickets = 1;
-            }
-        }
+        let provider = &settings.policy.provider;
+        let config = self.config(provider.clone(), clients.clone(), settings.sessions_max)?;
+        // Resuming would hash a part of a ClientHello, in which the name cannot be restored.
+        let for_hidden_name = self.config(
+            Arc::new(odd_name::provider(provider)),
+            clients.as_ref().map(|clients| Arc::new(clients.for_hidden_name())),
+            0,
+        )?;
         settings.observer.shows("server", self.identity.value().not_after_s);
         self.examine();
-        Ok(State { config: Arc::new(config), clients })
+        Ok(State { config, for_hidden_name, clients })
     }
 }
 
 /// A connection whose handshake is done.
 pub struct AcceptedTls<IO> {
-    pub stream: Box<tokio_rustls::server::TlsStream<IO>>,
+    pub stream: Box<tokio_rustls::server::TlsStream<HelloFilter<IO>>>,
     /// The peer's certificate, which is verified and allowed. `None` if no certificate was
     /// requested.
     pub leaf: Option<CertificateDer<'static>>,
@@ -151,8 +172,8 @@ pub struct AcceptedTls<IO> {
 /// A handshake that failed.
 #[derive(Debug)]
 pub struct HandshakeFailure {
-    /// The server name that the client sent by SNI. Empty if the handshake failed before the name
-    /// was received.
+    /// The server name that the client sent by SNI. Empty if that is no host name, or if the
+    /// handshake failed before it was received.
     pub server_name: String,
     pub error: io::Error,
 }
@@ -206,12 +227,14 @@ impl Server {
         IO: AsyncRead + AsyncWrite + Unpin,
     {
         // A client that sends nothing costs only a buffer.
+        let io = HelloFilter::new(io);
         let start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), io).await?;
         if let Some(name) = start.client_hello().server_name() {
             name.clone_into(server_name);
         }
         let state = self.0.now().await?;
-        let handshake = readable_error(start.into_stream(state.config.clone()));
+        let config = if start.io.has_hidden() { &state.for_hidden_name } else { &state.config };
+        let handshake = readable_error(start.into_stream(config.clone()));
         let (stream, mut expiries) = with_expiries(handshake).await;
         let stream = stream?;
         let (_, connection) = stream.get_ref();

@@ -40,7 +40,11 @@ fn showing(issued: &Issued, version: &'static SupportedProtocolVersion) -> TlsCo
 
 /// Returns a server with a certificate from `ca`, which verifies clients against `trusted`.
 fn server(dir: &Path, ca: &Authority, trusted: &str) -> Server {
-    let own = ca.issue(&Leaf::named("server")).write(dir, "server");
+    server_of(dir, &ca.issue(&Leaf::named("server")), trusted)
+}
+
+pub(super) fn server_of(dir: &Path, own: &Issued, trusted: &str) -> Server {
+    let own = own.write(dir, "server");
     let path = dir.join("ca.crt");
     replace(&path, trusted.as_bytes());
     let settings = ServerSettings {
@@ -77,7 +81,7 @@ async fn certificates_are_judged_by_the_rules_of_go() {
             }
         }
         let chain = chain(shown);
-        let verdict = servers.judge(&chain[0], &chain[1..], &localhost, UnixTime::now());
+        let verdict = servers.judge(&chain[0], &chain[1..], "localhost", UnixTime::now());
         if verdict.is_ok() != *as_server {
             wrong.push(format!("{what}, from a server: {verdict:?}"));
         }
@@ -134,7 +138,6 @@ async fn a_dialler_believes_the_cas_of_its_file_or_everybody() {
         };
         let client = Client::new(settings).unwrap();
         let (near, far) = tokio::io::duplex(1 << 16);
-        let name = ServerName::try_from(name).unwrap();
         let (_accepted, dialled) = tokio::join!(server.accept(far), client.connect(name, near));
         dialled.map(|_| ()).map_err(|error| reason(&error))
     };

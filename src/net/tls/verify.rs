@@ -4,6 +4,7 @@
 //! verifier accepts any trusted certificate as a CA, and rejects certificates that ordinary tools
 //! generate.
 
+use std::borrow::Cow;
 use std::cell::Cell;
 use std::fmt;
 use std::sync::Arc;
@@ -17,6 +18,7 @@ use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{
     CertificateError, DigitallySignedStruct, DistinguishedName, PeerMisbehaved, SignatureScheme,
 };
+use x509_parser::asn1_rs::Tag;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
@@ -26,6 +28,7 @@ use super::chain::{Purpose, VerifyError, VerifyOptions};
 use super::crl::RevocationLists;
 use super::files::Roots;
 use super::handshake_error::{NotAllowed, Refusal};
+use super::odd_name;
 
 /// An allow list of names. The peer's certificate must have at least one of them.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
@@ -74,7 +77,19 @@ impl AllowedNames {
 pub fn common_name(leaf: &CertificateDer<'_>) -> Option<String> {
     let (_, parsed) = X509Certificate::from_der(leaf).ok()?;
     let last = parsed.subject().iter_common_name().last()?;
-    last.as_str().ok().filter(|name| !name.is_empty()).map(str::to_owned)
+    let bytes = last.as_slice();
+    let name = match last.attr_value().tag() {
+        // Older OpenSSL settings choose these two for names such as `a_b`.
+        Tag::T61String => bytes.iter().copied().map(char::from).collect(),
+        Tag::BmpString => {
+            let (units, []) = bytes.as_chunks() else { return None };
+            let units = units.strip_suffix(&[[0, 0]]).unwrap_or(units).iter();
+            let letters = units.map(|unit| char::from_u32(u16::from_be_bytes(*unit).into()));
+            letters.collect::<Option<String>>()?
+        }
+        _ => last.as_str().ok()?.to_owned(),
+    };
+    Some(name).filter(|name| !name.is_empty())
 }
 
 /// Parses the peer's certificate and its intermediates.
@@ -144,6 +159,9 @@ tokio::task_local! {
     /// Passes the verifier's result to the current handshake, because rustls lets a verifier return
     /// no data.
     static VERIFIED: Cell<Option<Expiries>>;
+    /// The name that the server's certificate must have. rustls's own type for it drops a final
+    /// dot, and cannot hold every name that Go compares.
+    pub(super) static DIALLED: String;
 }
 
 /// Runs a handshake, and also returns the expiry times that a [`ClientVerifier`] found during it.
@@ -152,6 +170,7 @@ pub(super) async fn with_expiries<T>(handshake: impl Future<Output = T>) -> (T, 
 }
 
 /// Verifies client certificates.
+#[derive(Clone)]
 pub(super) struct ClientVerifier {
     /// The certificates that are accepted directly, without a chain.
     pinned: Arc<Roots>,
@@ -162,6 +181,8 @@ pub(super) struct ClientVerifier {
     allowed: AllowedNames,
     revoked: Option<Arc<RevocationLists>>,
     algorithms: WebPkiSupportedAlgorithms,
+    /// Whether it serves the connections of [`odd_name`].
+    has_hidden_name: bool,
 }
 
 impl ClientVerifier {
@@ -185,7 +206,12 @@ impl ClientVerifier {
             allowed,
             revoked,
             algorithms: provider.signature_verification_algorithms,
+            has_hidden_name: false,
         }
+    }
+
+    pub(super) fn for_hidden_name(&self) -> Self {
+        ClientVerifier { has_hidden_name: true, ..self.clone() }
     }
 
     /// Verifies a client's chain. It is used both during a full handshake and after a session is
@@ -247,7 +273,10 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         dss: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        check_tls12(message, cert, dss, &self.algorithms)
+        // In TLS 1.2 a client signs the messages themselves, not their hash.
+        let sent =
+            if self.has_hidden_name { odd_name::as_sent(message) } else { Cow::from(message) };
+        check_tls12(&sent, cert, dss, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -289,7 +318,7 @@ impl ServerVerifier {
         &self,
         leaf: &CertificateDer<'_>,
         between: &[CertificateDer<'_>],
-        name: &ServerName<'_>,
+        name: &str,
         now: UnixTime,
     ) -> Result<(), Refusal> {
         let (leaf, between) = read(leaf, between)?;
@@ -299,7 +328,7 @@ impl ServerVerifier {
                 now_s: seconds(now),
                 algorithms: &self.algorithms,
             };
-            leaf.check_host(&name.to_str())?;
+            leaf.check_host(name)?;
             question.ask(&leaf, &between, &self.roots.all, &self.roots.all)?;
         }
         self.allowed.check(&leaf)
@@ -322,7 +351,9 @@ impl ServerCertVerifier for ServerVerifier {
         _ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        match self.judge(end_entity, intermediates, server_name, now) {
+        // A library that opens its own connections has only rustls's name.
+        let name = DIALLED.try_with(String::clone).unwrap_or_else(|_| server_name.to_str().into());
+        match self.judge(end_entity, intermediates, &name, now) {
             Ok(()) => Ok(ServerCertVerified::assertion()),
             Err(refusal) => Err(refusal.leave(Purpose::Server)),
         }

@@ -6,8 +6,7 @@
 use std::path::Path;
 
 use http::{HeaderMap, HeaderName, HeaderValue};
-
-use crate::grpc::name_of;
+use quorate_net::tls::common_name_in;
 
 /// Marks a request as relayed. etcd and Quorate then ignore the name in the certificate for v3
 /// calls, as they do for their own JSON gateway, and a token still counts. The v2 API ignores the
@@ -19,7 +18,7 @@ pub(super) fn withhold_name(headers: &mut HeaderMap) {
 
 /// Tells the operator which clients act as the user that `cert` names.
 pub(super) fn report(cert: &Path, is_lent: bool) {
-    let Some(name) = name_of(cert) else { return };
+    let Some(name) = common_name_in(cert) else { return };
     let text = if is_lent {
         "with authentication, every gRPC or v2 client without a login has the rights of the user that the \
          proxy's certificate names. Remove --proxy-allow-cert-common-name to make gRPC clients log in"

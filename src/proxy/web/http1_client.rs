@@ -17,7 +17,7 @@ use hyper_util::client::legacy::{
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use quorate_client::Security;
 use quorate_net::tls::{
-    AllowedNames, Client, ClientSettings, Pair, Policy, ServerName, Source, TlsError, Trust,
+    AllowedNames, Client, ClientSettings, Pair, Policy, Source, TlsError, Trust,
 };
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::timeout;
@@ -150,8 +150,7 @@ impl Connector {
         if !is_tls {
             return Ok(Box::new(stream));
         }
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
-        Ok(Box::new(self.tls.connect(name, stream).await?))
+        Ok(Box::new(self.tls.connect(host, stream).await?))
     }
 }
 

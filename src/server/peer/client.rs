@@ -17,7 +17,6 @@ use http_body_util::{BodyExt, Full, Limited};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use quorate_config::Url;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, BufReader, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::task::JoinHandle;
@@ -154,10 +153,6 @@ impl Dialer {
                 io::Error::new(io::ErrorKind::Unsupported, "this dialler has no TLS")
             })?;
             let name = self.server_name.as_deref().unwrap_or(url.host_name());
-            let name = ServerName::try_from(name.to_owned()).map_err(|_| {
-                let why = format!("{name:?} is no name that a certificate can have");
-                io::Error::new(io::ErrorKind::InvalidInput, why)
-            })?;
             match tls.connect(name, BufReader::with_capacity(TLS_READ_BYTES, stream)).await {
                 Ok(stream) => Ok(Box::new(ReadableTlsErrors(stream)) as Box<dyn Connection>),
                 // Report the underlying TLS error, which the library only wraps.

@@ -271,8 +271,7 @@ async fn a_refusal_is_told_as_go_tells_it() {
     let (dialler, _) = peers(&Rig::demanding());
     let (_, server) = peers(&rig);
     let (near, far) = tokio::io::duplex(1 << 16);
-    let name = ServerName::try_from("localhost").unwrap();
-    let (accepted, _) = tokio::join!(server.accept(far), dialler.connect(name, near));
+    let (accepted, _) = tokio::join!(server.accept(far), dialler.connect("localhost", near));
     let refused = accepted.err().unwrap();
     assert_eq!(refused.reason(), "remote error: tls: bad certificate");
 }
@@ -730,7 +729,6 @@ async fn versions_and_suites_are_bounded() {
 /// Connects two members; the error is the first reason of either side.
 async fn dial(from: &Client, to: &Server, name: &str) -> Result<(), String> {
     let (near, far) = tokio::io::duplex(1 << 16);
-    let name = ServerName::try_from(name.to_owned()).unwrap();
     let (accepted, dialled) = tokio::join!(to.accept(far), from.connect(name, near));
     let mut dialled = dialled.map_err(|error| reason(&error))?;
     let mut accepted = accepted.map_err(|refused| refused.reason())?;
@@ -846,8 +844,8 @@ async fn a_member_makes_its_own_certificate_and_keeps_it() {
     .unwrap();
     for server in [&server, &rig.server()] {
         let (near, far) = tokio::io::duplex(1 << 16);
-        let name = ServerName::try_from("localhost").unwrap();
-        let (accepted, dialled) = tokio::join!(server.accept(far), trusting.connect(name, near));
+        let (accepted, dialled) =
+            tokio::join!(server.accept(far), trusting.connect("localhost", near));
         assert!(accepted.is_ok());
         assert_eq!(dialled.unwrap().get_ref().1.peer_certificates().unwrap()[0], der);
     }

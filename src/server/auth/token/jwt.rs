@@ -13,8 +13,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_config::JwtOptions;
 use quorate_core::auth::password::Stamp;
+use quorate_net::tls::pem;
 use serde::{Deserialize, Serialize};
-use x509_parser::pem::Pem;
 
 use super::IssueError;
 
@@ -164,10 +164,10 @@ impl<'a> File<'a> {
     /// other blocks before the key, such as curve parameters.
     fn pem<T, E: ToString>(&self, take: impl Fn(&[u8]) -> Result<T, E>) -> Result<T, KeyError> {
         let mut why = "it holds no PEM block".to_string();
-        for block in Pem::iter_from_buffer(&self.bytes) {
-            let block = block.map_err(|error| self.unfit(error))?;
-            match take(&block.contents) {
-                Ok(key) => return Ok(key),
+        for block in pem::blocks(&self.bytes) {
+            match block.map(|block| take(&block.der)) {
+                Ok(Ok(key)) => return Ok(key),
+                Ok(Err(error)) => why = error.to_string(),
                 Err(error) => why = error.to_string(),
             }
         }
