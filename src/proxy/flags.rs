@@ -1,6 +1,7 @@
 //! The common part of the programs' command lines: help, errors and optional paths.
 
 use std::convert::Infallible;
+use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Parser;
@@ -20,7 +21,7 @@ pub struct UsageError {
 ///
 /// # Errors
 /// If an argument is invalid, or help was requested.
-pub(crate) fn read<T: Parser>(words: &[String]) -> Result<T, UsageError> {
+pub(crate) fn read<T: Parser>(words: &[OsString]) -> Result<T, UsageError> {
     parse(with_rules(T::command()), words.get(1..).unwrap_or_default()).map_err(|error| {
         let is_help = matches!(
             error.kind(),

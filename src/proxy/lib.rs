@@ -17,6 +17,7 @@ mod threads;
 mod web;
 
 use std::convert::Infallible;
+use std::ffi::{OsStr, OsString};
 use std::fmt::Display;
 use std::io::Write;
 use std::process::ExitCode;
@@ -65,7 +66,7 @@ impl Program {
     ///
     /// # Errors
     /// If an argument is invalid, or help was requested.
-    pub fn parse(args: &[String]) -> Result<Program, UsageError> {
+    pub fn parse(args: &[impl AsRef<OsStr>]) -> Result<Program, UsageError> {
         flags::read::<Cli>(&start_first(args)).map(|cli| cli.program)
     }
 
@@ -93,9 +94,9 @@ impl Program {
 
 /// Moves `start` in front of the flags, because etcd also accepts it after them:
 /// `etcd gateway --endpoints=a:2379 start`.
-fn start_first(args: &[String]) -> Vec<String> {
-    let mut args = args.to_vec();
-    if args.get(2).is_some_and(|arg| arg.starts_with('-'))
+fn start_first(args: &[impl AsRef<OsStr>]) -> Vec<OsString> {
+    let mut args = Vec::from_iter(args.iter().map(OsString::from));
+    if args.get(2).is_some_and(|arg| arg.as_encoded_bytes().starts_with(b"-"))
         && let Some(at) = args.iter().skip(2).position(|arg| arg == "start")
     {
         args[2..=2 + at].rotate_right(1);

@@ -91,8 +91,25 @@ pub fn called(args: &[String]) -> Program<'_> {
 /// Exit codes are etcd's: 2 for a command line that cannot be parsed, 1 for an invalid
 /// configuration, and otherwise the exit code of `serve`.
 pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
+    run_raw(&Vec::from_iter(args.iter().map(OsString::from)), serve)
+}
+
+/// As [`run`], for arguments that need not be UTF-8. The programs that take keys get these bytes,
+/// and the others refuse them.
+#[doc(hidden)]
+pub fn run_raw(raw: &[OsString], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
     end_by_signals();
-    match called(args) {
+    let args = &Vec::from_iter(raw.iter().map(|arg| arg.to_string_lossy().into_owned()));
+    let program = called(args);
+    if !matches!(program, Program::Proxy(_))
+        && let Some(at) = raw.iter().skip(1).position(|arg| arg.to_str().is_none())
+    {
+        // The argument is not shown, since it may be a password.
+        let text = format!("argument {} is not UTF-8: rename what it names\n", at + 1);
+        say(std::io::stderr(), &text);
+        return ExitCode::from(2);
+    }
+    match program {
         // `Program` is a stable public enum, so it cannot gain a variant for this command.
         Program::Serve([first, rest @ ..]) if first == "console" => {
             quorate_ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
@@ -111,7 +128,7 @@ pub fn run(args: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode 
             quorate_ctl::run("quorate ctl", args, quorate_utl::run)
         }
         Program::Utl(args) => quorate_utl::run(args),
-        Program::Proxy(_) => proxy(args),
+        Program::Proxy(_) => proxy(args, raw),
         Program::Linked(name, args) => quorate_utl::run_as(name, args),
         Program::Other(name) => {
             let text = format!("there is no program {name}: use quorate --proxy=on\n");
@@ -198,8 +215,8 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
 
 /// Runs a proxy. It logs to stderr in a member's format, and ignores log settings in the
 /// environment.
-fn proxy(args: &[String]) -> ExitCode {
-    let program = match quorate_proxy::Program::parse(args) {
+fn proxy(args: &[String], raw: &[OsString]) -> ExitCode {
+    let program = match quorate_proxy::Program::parse(raw) {
         Ok(program) => program,
         Err(refusal) if refusal.is_help => {
             say(std::io::stdout(), &refusal.text);

@@ -22,6 +22,5 @@ fn main() -> ExitCode {
     if let Some(code) = cli::run_ctl(&args) {
         return code;
     }
-    let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    cli::run(&args, daemon::run)
+    cli::run_raw(&args, daemon::run)
 }

@@ -25,7 +25,7 @@ pub(crate) struct Proxies {
     /// The address at which clients reach this proxy. If empty, clients get the real member list.
     pub(crate) advertised: String,
     /// The prefix under which proxies register. If empty, this proxy lists only itself.
-    pub(crate) prefix: String,
+    pub(crate) prefix: Vec<u8>,
     pub(crate) namespace: Namespace,
 }
 
@@ -61,7 +61,8 @@ impl Proxies {
         let mut members = match self.prefix.is_empty() {
             true => Vec::new(),
             false => self.registered(upstreams).await.unwrap_or_else(|error| {
-                tracing::warn!(%error, prefix = self.prefix, "cannot read the registered proxies");
+                let prefix = self.prefix.escape_ascii();
+                tracing::warn!(%error, %prefix, "cannot read the registered proxies");
                 Vec::new()
             }),
         };
@@ -72,8 +73,8 @@ impl Proxies {
     }
 
     async fn registered(&self, upstreams: &Upstreams) -> Result<Vec<pb::Member>, ClientError> {
-        let first = Bytes::from(format!("{}/", self.prefix));
-        let behind = Bytes::from(format!("{}0", self.prefix)); // `0` follows `/` in ASCII.
+        let first = Bytes::from([&self.prefix[..], b"/"].concat());
+        let behind = Bytes::from([&self.prefix[..], b"0"].concat()); // `0` follows `/` in ASCII.
         let (key, range_end) = self.namespace.range(&first, &behind);
         let request = pb::RangeRequest { key, range_end, serializable: true, ..Default::default() };
         let reply = upstreams.client().call(methods::RANGE, &request).await?;
@@ -106,7 +107,9 @@ impl Proxies {
         let metadata = serde_json::json!({ "name": host_name() }).to_string().into();
         let entry = Entry { op: 0, addr: self.advertised.clone(), metadata };
         let put = pb::PutRequest {
-            key: self.namespace.key(&format!("{}/{}", self.prefix, self.advertised).into()),
+            key: self
+                .namespace
+                .key(&[&self.prefix[..], b"/", self.advertised.as_bytes()].concat().into()),
             value: serde_json::to_vec(&entry).unwrap_or_default().into(),
             lease: lease.id,
             ..Default::default()

@@ -24,6 +24,7 @@ mod tests;
 
 use std::convert::Infallible;
 use std::io;
+use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
@@ -56,7 +57,6 @@ use crate::web::status::{Status, code};
 use crate::web::upload::Upload;
 use crate::web::{ENCODING, is_grpc, reply, request_frame};
 
-pub(crate) use options::name_of;
 pub use options::{Options, OptionsError};
 pub(crate) use routes::route;
 
@@ -181,12 +181,13 @@ impl Options {
         upstreams: Vec<Upstreams>,
         identity: Option<&quorate_net::tls::Pair>,
     ) -> Result<(Proxy, Option<SessionTask>), OptionsError> {
-        let namespace = Namespace::new(&self.namespace);
+        let namespace = Namespace::new(self.namespace.as_bytes());
         let (cache, metrics) = (Arc::<Cache>::default(), Arc::<Metrics>::default());
-        let (leasing, session_task) = match &*self.experimental_leasing_prefix {
-            "" => (None, None),
+        let (leasing, session_task) = match self.experimental_leasing_prefix.as_bytes() {
+            [] => (None, None),
             prefix => {
-                let names = Names::new(&self.namespace, prefix, &self.resolver_prefix);
+                let names =
+                    Names::new(self.namespace.as_bytes(), prefix, self.resolver_prefix.as_bytes());
                 let (leasing, session_task) =
                     Leasing::new(names, namespace.clone(), metrics.clone());
                 (Some(leasing), Some(session_task))
@@ -208,7 +209,7 @@ impl Options {
             renewals: Arc::default(),
             proxies: Proxies {
                 advertised: self.advertise_client_url.clone(),
-                prefix: self.resolver_prefix.clone(),
+                prefix: self.resolver_prefix.as_bytes().to_vec(),
                 namespace: namespace.clone(),
             },
             pages: Pages {

@@ -21,14 +21,12 @@ pub(crate) struct Namespace {
 }
 
 impl Namespace {
-    pub(crate) fn new(prefix: &str) -> Self {
-        let mut end = prefix.as_bytes().to_vec();
-        match end.last_mut() {
-            // This cannot overflow, because UTF-8 has no byte 255.
-            Some(last) => *last += 1,
-            None => end.push(0),
-        }
-        Namespace { prefix: Bytes::copy_from_slice(prefix.as_bytes()), end: end.into() }
+    pub(crate) fn new(prefix: &[u8]) -> Self {
+        let end = match prefix.iter().rposition(|byte| *byte < u8::MAX) {
+            Some(at) => [&prefix[..at], &[prefix[at] + 1]].concat(),
+            None => vec![0],
+        };
+        Namespace { prefix: Bytes::copy_from_slice(prefix), end: end.into() }
     }
 
     pub(crate) fn is_all(&self) -> bool {
@@ -132,9 +130,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_namespace_may_end_in_the_last_byte() {
+        let end = |prefix| Namespace::new(prefix).range(&Bytes::new(), &"\0".into()).1;
+        assert_eq!(end(b"a\xfe"), &b"a\xff"[..]);
+        assert_eq!(end(b"a\xff\xff"), "b");
+        assert_eq!(end(b"\xff"), "\0");
+    }
+
+    #[test]
     fn a_namespace_ends_with_its_last_key() {
         let range = |prefix: &str, key: &'static str, end: &'static str| {
-            let (key, end) = Namespace::new(prefix).range(&key.into(), &end.into());
+            let (key, end) = Namespace::new(prefix.as_bytes()).range(&key.into(), &end.into());
             (String::from_utf8_lossy(&key).into_owned(), end.to_vec())
         };
         assert_eq!(range("n/", "a", ""), ("n/a".into(), vec![]));
@@ -160,7 +166,7 @@ mod tests {
         event.encode(&mut bytes).unwrap();
         let events = Events::read(bytes.into()).unwrap();
         assert_eq!(Namespace::default().events(&events), None);
-        let stripped = Events::read(Namespace::new("n/").events(&events).unwrap()).unwrap();
+        let stripped = Events::read(Namespace::new(b"n/").events(&events).unwrap()).unwrap();
         assert_eq!((stripped.first, stripped.last), (4, 4));
         let event = stripped.each().next().unwrap().unwrap();
         let event = Event::decode(event.body(&stripped.bytes)).unwrap();

@@ -1,5 +1,6 @@
 //! The flags of `grpc-proxy start`, and their validation.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
@@ -7,11 +8,9 @@ use std::time::Duration;
 use quorate_client::{KeepAlive, Security};
 use quorate_flags::value::{duration, or_default, parse_bool, size_limit};
 use quorate_net::tls::{
-    AllowedNames, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name,
+    AllowedNames, AutoError, Pair, Policy, ServerSettings, Source, TlsError, common_name_in,
     own_certificate,
 };
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject;
 
 use crate::discovery::{Srv, SrvError};
 use crate::flags::path;
@@ -43,13 +42,13 @@ pub struct Options {
     pub advertise_client_url: String,
     /// Key prefix under which proxies register; must be the same for all proxies of a cluster
     #[arg(long, value_name = "KEY", default_value = "", hide_default_value = true)]
-    pub resolver_prefix: String,
+    pub resolver_prefix: OsString,
     /// TTL in seconds of the proxy's registration, which expires if the proxy dies
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
     pub resolver_ttl: i64,
     /// Prefix to add to all keys that clients use. It does not apply to locks and elections
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
-    pub namespace: String,
+    pub namespace: OsString,
     /// Directory for the certificate of --auto-tls
     #[arg(long, value_name = "DIR", default_value = "default.proxy")]
     pub data_dir: PathBuf,
@@ -90,7 +89,7 @@ pub struct Options {
     /// Enable leasing: cache the keys that clients read, and record their ownership under this
     /// prefix. All clients that write must use a leasing proxy
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
-    pub experimental_leasing_prefix: String,
+    pub experimental_leasing_prefix: OsString,
     /// Log every gRPC call
     #[arg(long)]
     pub experimental_enable_grpc_logging: bool,
@@ -162,7 +161,7 @@ pub enum OptionsError {
     #[error("invalid resolver-ttl {0}")]
     ResolverTtl(i64),
     #[error("invalid resolver-prefix {0:?}")]
-    ResolverPrefix(String),
+    ResolverPrefix(OsString),
     #[error("invalid advertise-client-url {0:?}")]
     Advertised(String),
     #[error("{flag} is invalid: unexpected TLS version {value:?} (must be one of: TLS1.2, TLS1.3)")]
@@ -212,7 +211,7 @@ impl MemberTls {
         let is_allowed = self.allow_cert_common_name || parse_bool(&variable) == Some(true);
         if !is_allowed
             && !self.cert.as_os_str().is_empty()
-            && let Some(name) = name_of(&self.cert)
+            && let Some(name) = common_name_in(&self.cert)
         {
             return Err(OptionsError::CommonName { name, path: self.cert.clone() });
         }
@@ -224,12 +223,6 @@ impl MemberTls {
             ..Security::default()
         })
     }
-}
-
-/// Returns the common name of the first certificate in a file. An unreadable file is reported
-/// elsewhere.
-pub(crate) fn name_of(path: &Path) -> Option<String> {
-    common_name(&CertificateDer::from_pem_file(path).ok()?)
 }
 
 impl ClientTls {

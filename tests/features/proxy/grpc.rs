@@ -12,6 +12,7 @@ use tonic::Code;
 use tonic::metadata::MetadataMap;
 
 use super::{Front, behind};
+use crate::kit::ports::free_address;
 use crate::kit::process::binary;
 use crate::kit::process::{Setup, http};
 use crate::kit::rig::wait_for;
@@ -282,6 +283,20 @@ async fn a_namespace_hides_all_other_keys() {
         let refused = api.kv.put(put_of("")).await.unwrap_err();
         assert_eq!(refused.message(), "etcdserver: key is not provided");
     }
+}
+
+#[tokio::test]
+async fn a_namespace_is_bytes() {
+    let (member, address) = (Member::start(Kind::Memory).await, free_address());
+    let script = r#"exec "$0" grpc-proxy start --namespace "$(printf 'a\377')" "$@""#;
+    let flags = [format!("--endpoints={}", member.endpoint()), format!("--listen-addr={address}")];
+    let words = ["-c", script, binary(), &flags[0], &flags[1]];
+    let front = Front::of(Path::new("/bin/sh"), address, &words, &[]).await;
+    member.api().put("b", "").await;
+    front.api().put("x", "").await;
+    assert_eq!(keys(&front.api().range(span("\0", "\0")).await.unwrap().kvs), ["x"]);
+    let stored = member.api().range(span("a", "b")).await.unwrap().kvs;
+    assert_eq!(kv(&stored[0]).key, &b"a\xffx"[..]);
 }
 
 #[tokio::test]

@@ -161,7 +161,7 @@ struct World {
 impl World {
     fn new(seed: u64) -> World {
         let mut world = World {
-            names: Names::new("", "lease/", ""),
+            names: Names::new(b"", b"lease/", b""),
             store: Store { revision: 1, ..Default::default() },
             tables: (0..PROXIES).map(|_| Table::default()).collect(),
             leases: vec![0; PROXIES],

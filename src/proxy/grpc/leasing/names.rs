@@ -19,12 +19,12 @@ pub struct Names {
 impl Names {
     /// Places the leasing keys under `prefix`, inside the clients' namespace. `registered` is the
     /// prefix under which proxies register.
-    pub fn new(namespace: &str, prefix: &str, registered: &str) -> Self {
+    pub fn new(namespace: &[u8], prefix: &[u8], registered: &[u8]) -> Self {
         let (_, end) = Namespace::new(prefix).range(&Bytes::new(), &Bytes::from_static(&[0]));
         Names {
-            leasing: Keys { key: Bytes::copy_from_slice(prefix.as_bytes()), end },
-            below: Namespace::new(&format!("{namespace}{prefix}")),
-            registered: Bytes::copy_from_slice(registered.as_bytes()),
+            leasing: Keys { key: Bytes::copy_from_slice(prefix), end },
+            below: Namespace::new(&[namespace, prefix].concat()),
+            registered: Bytes::copy_from_slice(registered),
         }
     }
 
@@ -75,19 +75,19 @@ mod tests {
 
     #[test]
     fn a_leasing_key_is_the_key_behind_the_prefix() {
-        let names = Names::new("n/", "lease/", "proxies");
+        let names = Names::new(b"n/", b"lease/", b"proxies");
         assert_eq!(names.leasing_key(&"k".into()), "n/lease/k");
         assert_eq!(names.owned_key(&"n/lease/k".into()), Some("k".into()));
         assert_eq!(names.all(), keys("n/lease/", "n/lease0"));
         assert!(names.can_be_owned(&"k".into()));
         assert!(!names.can_be_owned(&"lease/k".into()));
         assert!(!names.can_be_owned(&"proxies/a".into()));
-        assert!(Names::new("", "l", "").can_be_owned(&"k".into()));
+        assert!(Names::new(b"", b"l", b"").can_be_owned(&"k".into()));
     }
 
     #[test]
     fn a_range_is_guarded_with_all_its_leasing_keys() {
-        let names = Names::new("", "lease/", "");
+        let names = Names::new(b"", b"lease/", b"");
         let guard = |key: &'static str, end: &'static str, since| {
             let Guard { key, end, since } = names.guard(&keys(key, end), since);
             (Keys { key, end }, since)

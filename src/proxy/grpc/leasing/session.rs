@@ -367,7 +367,7 @@ mod tests {
         let dialer = Dialer::new(Options::default()).unwrap();
         let upstreams = Upstreams::new(&dialer, &[address.parse().unwrap()]);
         let (leasing, _session_task) =
-            Leasing::new(Names::new("", "lease/", ""), Namespace::default(), Arc::default());
+            Leasing::new(Names::new(b"", b"lease/", b""), Namespace::default(), Arc::default());
         let until = Instant::now() + TIMEOUT;
         leasing.table.lock().begin_session(Session { lease: 7, until });
         let ended = timeout(TIMEOUT, leasing.until_restricted(&upstreams)).await.unwrap();
