@@ -8,6 +8,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use nix::sys::signal::{Signal, killpg};
+use nix::sys::wait::{Id, WaitPidFlag, WaitStatus, waitid};
 use nix::unistd::Pid;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep};
@@ -43,12 +44,21 @@ async fn end(group: Pid) {
     }
 }
 
-/// Runs a program until it exits. Returns `None` if `stop` completes first. In either case, no
-/// process of the group is left.
+/// Completes when the group is stopped for using the terminal, which only the foreground group may.
+async fn wants_terminal(leader: Pid, mut changes: tokio::signal::unix::Signal) {
+    let stop = || waitid(Id::Pid(leader), WaitPidFlag::WSTOPPED | WaitPidFlag::WNOHANG);
+    while !matches!(stop(), Ok(WaitStatus::Stopped(_, Signal::SIGTTIN | Signal::SIGTTOU))) {
+        changes.recv().await;
+    }
+}
+
+/// Runs a program until it exits. If `stop` completes first, ends its group and returns `None`.
+/// Processes that outlive the program are ended only if it `ends_rest`.
 pub async fn run_until(
     command: &[OsString],
     variables: Variables,
     stop: impl Future<Output = ()>,
+    ends_rest: bool,
 ) -> Result<Option<ExitStatus>, Failure> {
     let unable = |error| Failure::new(Exit::Error, format!("cannot wait for signals: {error}"));
     let listen =
@@ -60,6 +70,7 @@ pub async fn run_until(
         .collect::<Result<Vec<_>, Failure>>()?;
     // If this process were suspended, it would lose the lock while the child keeps running.
     let _ignored = listen(Signal::SIGTSTP)?;
+    let (_, changes) = listen(Signal::SIGCHLD)?;
     let (id, exit) = started(prepared(command, variables)?.process_group(0))?;
     let group = Pid::from_raw(id as i32);
     let forward = poll_fn(|cx| {
@@ -75,7 +86,14 @@ pub async fn run_until(
         // lock.
         biased;
         () = stop => None,
-        status = exit => Some(status),
+        status = exit => match ends_rest {
+            true => Some(status),
+            false => return status.map(Some),
+        },
+        () = wants_terminal(group, changes) => {
+            let failure = Failure::new(Exit::Error, "the command needs the terminal, and was ended");
+            Some(Err(failure.hint("--kill-on-loss=false lets it prompt, but never stops it")))
+        }
         () = forward => unreachable!("it never ends"),
     };
     end(group).await;

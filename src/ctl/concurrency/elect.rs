@@ -3,7 +3,6 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::methods;
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::Event;
@@ -63,19 +62,14 @@ async fn campaign(
     printer: Printer,
 ) -> Result<(), Failure> {
     let mut signals = std::pin::pin!(interrupted());
-    let (key, _) = tokio::select! {
+    let entered = tokio::select! {
         entered = queue::enter(owner, name, proposal, EXPIRED) => entered?,
         signal = &mut signals => {
             signal?;
             return Err(Failure::new(Exit::Error, "context canceled"));
         }
     };
-    let request = pb::RangeRequest { key, ..Default::default() };
-    printer.show(&owner.session.call(methods::RANGE, &request).await?)?;
-    tokio::select! {
-        signal = signals => signal.map(drop),
-        () = owner.lost() => Err(Failure::new(Exit::Error, EXPIRED)),
-    }
+    owner.hold(entered, signals, printer, EXPIRED).await
 }
 
 /// Prints the current leader, and then every change of the leader or its value.

@@ -4,9 +4,8 @@ use std::ffi::OsString;
 use std::process::ExitStatus;
 
 use bytes::Bytes;
-use clap::Args;
-use quorate_client::methods;
-use quorate_proto::etcdserverpb as pb;
+use clap::{ArgAction, Args};
+use quorate_flags::value::boolean;
 
 use super::{LeaseSession, queue};
 use crate::child;
@@ -25,9 +24,11 @@ pub struct LockArgs {
     /// Session TTL in seconds, after which the lock is released if this process dies
     #[arg(long, value_name = "int", default_value_t = 10)]
     ttl: i64,
-    /// If the lock is lost, terminate the command's process group and exit with code 75
-    #[arg(long)]
-    kill_on_loss: bool,
+    /// Also end the processes that outlive the command. With --kill-on-loss=false, the command may
+    /// use the terminal, and goes on after the loss of the lock
+    #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
+    #[arg(value_name = "BOOL", default_missing_value = "true", value_parser = boolean)]
+    kill_on_loss: Option<bool>,
 }
 
 pub async fn run(args: LockArgs, globals: &Globals) -> Result<(), Failure> {
@@ -48,7 +49,7 @@ async fn hold(
     owner: &mut LeaseSession,
     name: &[u8],
     command: &[OsString],
-    kills: bool,
+    kills: Option<bool>,
     printer: Printer,
 ) -> Result<(), Failure> {
     let mut signals = std::pin::pin!(interrupted());
@@ -62,12 +63,7 @@ async fn hold(
     if !command.is_empty() {
         return guard(owner, key, revision, command, kills).await;
     }
-    let request = pb::RangeRequest { key, ..Default::default() };
-    printer.show(&owner.session.call(methods::RANGE, &request).await?)?;
-    tokio::select! {
-        signal = signals => signal.map(drop),
-        () = owner.lost() => Err(Failure::new(Exit::Error, "session expired")),
-    }
+    owner.hold((key, revision), signals, printer, "session expired").await
 }
 
 /// Runs `command` while `owner` holds the lock `key`, which was acquired at `revision`.
@@ -76,33 +72,30 @@ async fn guard(
     key: Bytes,
     revision: i64,
     command: &[OsString],
-    kills: bool,
+    kills: Option<bool>,
 ) -> Result<(), Failure> {
     let variables = vec![
         ("ETCD_LOCK_KEY", argument(key.clone().into())),
         ("ETCD_LOCK_REV", revision.to_string().into()),
     ];
-    let session = owner.session.clone();
-    let loss = async {
-        // `lost` also completes if keep-alives get no response, which covers the case where no
-        // server is reachable to report the deletion.
+    let lost = |how| Failure::new(Exit::LockLost, format!("the lock is lost, {how}"));
+    let (loss, unguarded) = (owner.lost(&key, revision), "and the command has run without it");
+    let status = if kills == Some(false) {
+        // Ctrl-C also reaches the child, and the lock is held until the child exits.
+        let mut running = std::pin::pin!(child::run(command, variables));
         tokio::select! {
-            () = owner.lost() => {}
-            () = queue::gone(&session, key, revision) => {}
+            status = &mut running => status?,
+            () = loss => {
+                tell("Warning: the lock is lost, and the command goes on without it.");
+                return ended(running.await?).and(Err(lost(unguarded)));
+            }
         }
+    } else {
+        let status = child::group::run_until(command, variables, loss, kills.is_some()).await?;
+        status.ok_or_else(|| lost("so the command was ended"))?
     };
-    if kills {
-        let status = child::group::run_until(command, variables, loss).await?;
-        let lost = || Failure::new(Exit::LockLost, "the lock is lost, so the command was ended");
-        return ended(status.ok_or_else(lost)?);
-    }
-    // Ctrl-C also reaches the child, and the lock is held until the child exits.
-    let mut running = std::pin::pin!(child::run(command, variables));
-    tokio::select! {
-        status = &mut running => return ended(status?),
-        () = loss => tell("Warning: the lock is lost, and the command goes on without it. --kill-on-loss would end it."),
-    }
-    ended(running.await?)
+    ended(status)?;
+    owner.confirm(key, lost(unguarded)).await
 }
 
 fn ended(status: ExitStatus) -> Result<(), Failure> {

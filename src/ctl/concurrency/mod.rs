@@ -12,12 +12,13 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::timeout;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::lease::Renewal;
-use crate::output::tell;
+use crate::output::Printer;
 use crate::session::Session;
+use crate::signal::Signal;
 
-/// The timeout for revoking the lease when a command leaves a queue.
+/// The timeout for each call with which a command leaves a queue.
 const LEAVING: Duration = Duration::from_secs(3);
 
 /// A lease that is renewed in the background, so that its keys expire if this process dies.
@@ -43,10 +44,43 @@ impl LeaseSession {
         [name, format!("/{:x}", self.lease).as_bytes()].concat().into()
     }
 
-    /// Waits until the lease can no longer be renewed.
-    async fn lost(&mut self) {
-        // The task never panics, and is never aborted.
-        let _ended = (&mut self.renewing).await;
+    /// Waits until `key`, which was first in its queue at `revision`, is deleted, or until the lease
+    /// can no longer be renewed. The latter covers the case where no server is reachable.
+    async fn lost(&mut self, key: &Bytes, revision: i64) {
+        tokio::select! {
+            // The task never panics, and is never aborted.
+            _ = &mut self.renewing => {}
+            () = queue::gone(&self.session, key.clone(), revision) => {}
+        }
+    }
+
+    /// Fails with `lost` unless `key` still exists. [`Self::lost`] may not have heard of a deletion
+    /// yet.
+    async fn confirm(&self, key: Bytes, lost: Failure) -> Result<(), Failure> {
+        let request = pb::RangeRequest { key, count_only: true, ..Default::default() };
+        let found = timeout(LEAVING, self.session.call(methods::RANGE, &request)).await;
+        let unknown =
+            |_| Failure::timeout().hint("no server confirms that the key was held to the end");
+        if found.map_err(unknown)??.count == 0 { Err(lost) } else { Ok(()) }
+    }
+
+    /// Prints `key`, and holds it until `signal` arrives. Fails with the message `lost` if it is
+    /// lost before.
+    async fn hold(
+        &mut self,
+        (key, revision): (Bytes, i64),
+        signal: impl Future<Output = Result<Signal, Failure>>,
+        printer: Printer,
+        lost: &str,
+    ) -> Result<(), Failure> {
+        let request = pb::RangeRequest { key: key.clone(), ..Default::default() };
+        printer.show(&self.session.call(methods::RANGE, &request).await?)?;
+        let lost = Failure::new(Exit::Error, lost);
+        tokio::select! {
+            signal = signal => signal?,
+            () = self.lost(&key, revision) => return Err(lost),
+        };
+        self.confirm(key, lost).await
     }
 
     /// Revokes the lease, which deletes the key.
@@ -57,10 +91,7 @@ impl LeaseSession {
         self.renewing.abort();
         let request = pb::LeaseRevokeRequest { id: self.lease };
         match timeout(LEAVING, self.session.call(methods::LEASE_REVOKE, &request)).await {
-            Ok(Err(failure)) if failure.is(ServerError::LeaseNotFound) => {
-                tell("the lease had ended before: somebody else may have been in charge since");
-                Ok(())
-            }
+            Ok(Err(failure)) if failure.is(ServerError::LeaseNotFound) => Ok(()),
             Ok(left) => left.map(drop),
             Err(_) => Err(Failure::timeout()
                 .hint("no server deletes the key now; it goes when its time is over")),

@@ -3,6 +3,7 @@
 
 use std::time::{Duration, Instant};
 
+use super::terminal::side;
 use super::{Side, error, sides, told};
 use crate::kit::ctl::Running;
 use crate::kit::deadlines::ctl_timeouts;
@@ -138,18 +139,10 @@ async fn a_lock_needs_its_lease() {
 /// The inner shell ignores SIGTERM, and holds the output open for as long as it lives.
 #[tokio::test]
 async fn work_ends_with_its_lock() {
-    let [ours, _] = &sides().await;
+    let ours = &side().await;
     let script = r#"sh -c 'trap "" TERM; echo $ETCD_LOCK_KEY; sleep 1000'; echo done"#;
     for loss in ["del", "revoke"] {
-        let mut holder = Running::start(ours.command(&[
-            "lock",
-            "--kill-on-loss",
-            "l",
-            "--",
-            "sh",
-            "-c",
-            script,
-        ]));
+        let mut holder = Running::start(ours.command(&["lock", "l", "--", "sh", "-c", script]));
         let key = holder.line();
         let words =
             if loss == "del" { vec!["del", &key] } else { vec!["lease", "revoke", &key[2..]] };
@@ -168,10 +161,10 @@ async fn work_ends_with_its_lock() {
 
 #[tokio::test]
 async fn a_command_that_goes_on_without_its_lock_is_warned_of() {
-    let [ours, _] = &sides().await;
+    let ours = &side().await;
     let errors = tempfile::NamedTempFile::new().unwrap();
     let script = r#"echo ready; until grep -q 'the lock is lost' "$0"; do sleep 0.1; done"#;
-    let lock = ours.command(&["lock", "l", "--", "sh", "-c", script]);
+    let lock = ours.command(&["lock", "--kill-on-loss=false", "l", "--", "sh", "-c", script]);
     let mut shell = std::process::Command::new("bash");
     shell.args(["-c", r#"exec -a etcdctl "$@" "$0" 2> "$0""#]).arg(errors.path());
     shell.arg(lock.get_program()).args(lock.get_args());
@@ -179,7 +172,51 @@ async fn a_command_that_goes_on_without_its_lock_is_warned_of() {
     let mut holder = Running::start(shell);
     holder.line();
     assert!(ours.run(&["del", "--prefix", "l/"], "").status.success());
+    assert_eq!(holder.end().2, Some(75));
+}
+
+#[tokio::test]
+async fn a_holder_without_a_command_fails_when_its_key_is_gone() {
+    let ours = &side().await;
+    for args in [&["lock", "l"][..], &["elect", "e", "me"]] {
+        let mut holder = Running::start(ours.command(args));
+        assert!(ours.run(&["del", &holder.line()], "").status.success());
+        assert_eq!(holder.end().2, Some(1), "{args:?}");
+    }
+}
+
+/// The command ends at once, so the news of the loss may come too late.
+#[tokio::test]
+async fn a_command_that_ends_just_after_the_loss_has_failed() {
+    let ours = &side().await;
+    let del = ours.command(&["del", "--prefix", "l/"]);
+    let mut lock = ours.command(&["lock", "l", "--"]);
+    lock.arg(del.get_program()).arg("ctl").args(del.get_args());
+    assert_eq!(Running::start(lock).end().2, Some(75));
+}
+
+#[tokio::test]
+async fn what_a_command_has_started_outlives_it() {
+    let ours = &side().await;
+    let script = "mkfifo go; (timeout 120 cat go; echo alive) 2> /dev/null &";
+    let mut holder = Running::start(ours.command(&["lock", "l", "--", "sh", "-c", script]));
+    let go = ours.member.scratch().join("go");
+    launcher::wait_for("the command", || go.exists().then_some(()).ok_or_else(String::new));
+    // The lock is released last.
+    until(ours, "l/", |lines| lines.is_empty()).await;
+    std::thread::spawn(|| std::fs::write(go, ""));
+    assert_eq!(holder.line(), "alive");
     assert_eq!(holder.end().2, Some(0));
+}
+
+/// This is the signal by which a terminal stops a reader in the background.
+#[tokio::test]
+async fn a_command_that_needs_the_terminal_does_not_hang() {
+    let ours = &side().await;
+    let script = "exec env --default-signal=TTIN sh -c 'kill -TTIN $$'";
+    let (_, errors, code) =
+        Running::start(ours.command(&["lock", "l", "--", "sh", "-c", script])).end();
+    assert!(code == Some(1) && errors.contains("--kill-on-loss=false"), "{code:?} {errors}");
 }
 
 #[tokio::test]

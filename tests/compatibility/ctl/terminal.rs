@@ -11,7 +11,7 @@ use crate::kit::ports::free_port;
 use crate::kit::process::binary;
 use crate::kit::server::{Kind, Member};
 
-async fn side() -> Side {
+pub(super) async fn side() -> Side {
     let program = binary().into();
     Side { member: Member::start(Kind::Memory).await, program }
 }
