@@ -139,7 +139,8 @@ pub enum Command {
     /// Import keys from a file: an export, a YAML or JSON map, or JSON output of etcdctl or Consul
     ///
     /// Validates the entire file, shows the diff and asks for confirmation before writing. Use - to
-    /// read from standard input. The exit code is 7 if any key in the file is not written.
+    /// read from standard input. A key that has changed in this cluster since the export is a
+    /// conflict, and is skipped. The exit code is 7 if any key in the file is not written.
     #[command(override_usage = "import [flags] <file>")]
     Import(ImportArgs),
     /// List the keys and directories below a prefix, or search them
@@ -149,7 +150,7 @@ pub enum Command {
     ///
     /// Shows the diff and asks for confirmation. The writes use transactions of up to 128 keys, so
     /// the revert as a whole is not atomic. Keys that had a lease are skipped, as are keys that
-    /// change while the command runs.
+    /// change while the command runs. The exit code is 7 if any key is not restored.
     ///
     /// All later changes to the selected keys are reverted. To reverse a single revision, use undo.
     #[command(
@@ -225,7 +226,8 @@ pub enum Command {
     /// Hold a lock, or run a command while holding it
     ///
     /// The command runs with ETCD_LOCK_KEY and ETCD_LOCK_REV in its environment. etcdctl exits with
-    /// the command's exit code.
+    /// the command's exit code. If the lock is lost, it ends the command's process group, and exits
+    /// with 75.
     #[command(override_usage = "lock [flags] <lock> [-- command [arguments]]")]
     Lock(LockArgs),
 

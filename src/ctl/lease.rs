@@ -104,6 +104,8 @@ impl Renewal {
     /// If the server rejects the renewal.
     pub async fn next(&mut self) -> Result<Option<pb::LeaseKeepAliveResponse>, Failure> {
         sleep_until(self.next).await;
+        // The server counts from some moment after this one, and its answer may be slow.
+        let asked = Instant::now();
         let Ok(renewed) = timeout_at(self.end, renew(&self.session, self.id)).await else {
             return Ok(None);
         };
@@ -111,8 +113,8 @@ impl Renewal {
         if let Some(reply) = &renewed {
             let life = Duration::from_secs(reply.ttl.unsigned_abs());
             // Renewing after a third of the TTL leaves time for two failed attempts.
-            self.next = Instant::now() + life / 3;
-            self.end = Instant::now() + life;
+            self.next = asked + life / 3;
+            self.end = asked + life;
         }
         Ok(renewed)
     }
@@ -203,7 +205,7 @@ async fn keep_alive(args: &KeepAliveArgs, globals: &Globals) -> Result<(), Failu
     if printer.is_simple() {
         output::line(format_args!("lease {id:016x} expired or revoked."))?;
     }
-    Ok(())
+    Err(Failure::silent(Exit::Error as u8))
 }
 
 /// Encodes only the header, as etcdctl does: Go's lease structs embed the header, so it is all that

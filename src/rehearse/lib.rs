@@ -67,7 +67,7 @@ pub enum Handshake {
 ///
 /// Give the member's flags after --, or name its --config-file, --env-file or --manifest.
 /// The rehearsal only reads from etcd: one snapshot, one watch on all keys, and its WAL files.
-/// The exit code is 0 only if no step failed, and with --strict only if all were made.
+/// The exit code is 0 if all steps passed, 1 if one failed, and 7 if some were not made.
 #[derive(Parser, Debug)]
 #[command(name = "rehearse", verbatim_doc_comment)]
 struct Cli {
@@ -104,7 +104,7 @@ struct Cli {
     /// Maximum rate for copying and replaying, in MiB per second; 0 for no limit
     #[arg(long, value_name = "int", default_value_t = 50)]
     write_rate: u32,
-    /// Also fail if a step was skipped
+    /// Exit with 1 instead of 7 if a step was not made
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -154,7 +154,7 @@ async fn rehearse(cli: Cli, has_endpoints: bool, daemon: Daemon) -> Result<(), F
     }
     match report.verdict() {
         Verdict::Passed => Ok(()),
-        Verdict::Incomplete if !is_strict => Ok(()),
+        Verdict::Incomplete if !is_strict => Err(Failure::silent(Exit::Incomplete as u8)),
         Verdict::Incomplete | Verdict::Failed => Err(Failure::silent(1)),
     }
 }

@@ -75,8 +75,6 @@ pub struct Execution<'a> {
     pub args: &'a PlanArgs,
     pub format: Format,
     pub hex: bool,
-    /// Whether an incomplete result ends with [`Exit::Incomplete`].
-    pub strict: bool,
     /// The value of `--at` that selects the same state when the command is run again.
     pub again_at: Option<String>,
     /// The command that exports the target state, if a compaction would discard that state.
@@ -205,13 +203,12 @@ impl Execution<'_> {
         }
         let name = self.verb.name();
         let message = format!("the {name} is incomplete: {}", text.shortfall(outcome));
-        let failure =
-            Failure::new(if self.strict { Exit::Incomplete } else { Exit::Error }, message);
+        let failure = Failure::new(Exit::Incomplete, message);
         if outcome.lacks_space {
             return Err(failure.hint(match &self.export {
                 Some(export) => format!(
                     "the compaction that frees space also drops what the {name} needs, so first \
-                     save it, and import the file later:\n  {export} > saved.jsonl"
+                     save it, and import the file later with --overwrite-all:\n  {export} > saved.jsonl"
                 ),
                 None => "free space as `quorate ctl doctor` says, and run the command again".into(),
             }));
@@ -223,6 +220,9 @@ impl Execution<'_> {
             let mut hint = format!("to {name} the rest, run the command again{at}{when}");
             if !outcome.conflicts.is_empty() && self.verb != Verb::Undo {
                 hint += "; that also overwrites the keys that have changed meanwhile";
+                if self.verb != Verb::Revert {
+                    hint += ", unless the file is an export of this cluster";
+                }
             }
             return Err(failure.hint(hint));
         }
@@ -233,11 +233,7 @@ impl Execution<'_> {
                 failure.hint("run it again with --unmarked, and --overwrite for these objects")
             );
         }
-        if self.strict {
-            return Err(failure);
-        }
-        tell(format_args!("Warning: {failure}."));
-        Ok(())
+        Err(failure)
     }
 
     fn print_json(&self, plan: &Plan, outcome: Option<&Outcome>) -> Result<(), Failure> {

@@ -8,8 +8,8 @@ use quorate_inspect::file::Format;
 use quorate_inspect::times;
 
 use super::source::revision_or_time;
-use super::{Spelling, open, tell_if_restricted};
-use crate::failure::Failure;
+use super::{Spelling, open};
+use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{print, tell};
 
@@ -66,6 +66,10 @@ pub async fn run(args: ExportArgs, globals: &Globals) -> Result<(), Failure> {
             counted(done.leased, "key")
         ));
     }
-    tell_if_restricted(done.restricted);
+    if done.restricted {
+        let message =
+            "the export is incomplete: your roles allow you to read only some of its keys";
+        return Err(Failure::new(Exit::Incomplete, message).hint("name a prefix of your own"));
+    }
     Ok(())
 }

@@ -33,7 +33,7 @@ pub struct ImportArgs {
     /// export's prefix
     #[arg(long, value_name = "string")]
     dest_prefix: Option<OsString>,
-    /// Delete keys under the prefix that are not in the file, except leased keys. Keys changed
+    /// Delete keys under the prefix that are not in the file, except leased keys. Keys created
     /// since the export are conflicts
     #[arg(long)]
     prune: bool,
@@ -41,9 +41,8 @@ pub struct ImportArgs {
     /// --prune refuses deletes that do not fit the file
     #[arg(long, value_name = "uint")]
     max_deletes: Option<u64>,
-    /// Treat keys changed in this cluster since the export as conflicts, and do not overwrite them.
-    /// Refuse a file that cannot show them, except that --prune takes a file without a header and
-    /// refuses deletes outside the folder of its keys
+    /// Refuse a file that cannot show which keys have changed since the export, except that --prune
+    /// takes a file without a header and refuses deletes outside the folder of its keys
     #[arg(long)]
     strict: bool,
     /// Write all changes in one transaction, or none
@@ -61,7 +60,7 @@ pub struct ImportArgs {
     /// With --dry-run, exit with code 8 if the stored keys differ from the file
     #[arg(long)]
     exit_code: bool,
-    /// Only create keys that do not currently exist
+    /// Only create keys that do not currently exist, including those deleted since the export
     #[arg(long)]
     only_missing: bool,
     /// Also import keys that had a lease. They are written without a lease, and never expire
@@ -122,7 +121,8 @@ impl ImportArgs {
     fn selection(&self) -> Result<Selection, Failure> {
         Ok(Selection {
             overwrite: self.spelling.read_all(&self.overwrite)?,
-            overwrite_all: self.overwrite_all || !(self.strict || self.prune),
+            // To ask for the missing keys is to ask for the deleted ones. No value is replaced.
+            overwrite_all: self.overwrite_all || self.only_missing && !self.strict,
             ..self.plan.selection(&self.spelling)?
         })
     }
@@ -241,7 +241,6 @@ pub async fn run(args: ImportArgs, globals: &Globals) -> Result<(), Failure> {
         args: &args.plan,
         format,
         hex: globals.hex,
-        strict: true,
         again_at: None,
         export: None,
     };

@@ -14,7 +14,6 @@ const NAMED_KEYS_MAX: usize = 20;
 /// What the flags of an import demand.
 pub struct Demands {
     pub max_deletes: Option<u64>,
-    /// Whether `--strict` was given, and not only implied by `--prune`.
     pub strict: bool,
     pub atomic: bool,
 }

@@ -23,7 +23,7 @@ pub struct RevertArgs {
     /// Only create keys that do not currently exist
     #[arg(long)]
     only_missing: bool,
-    /// Exit with code 7 if any key is not restored, including keys that the plan skips
+    /// No effect: an incomplete revert always exits with code 7
     #[arg(long)]
     strict: bool,
     #[command(flatten)]
@@ -33,7 +33,7 @@ pub struct RevertArgs {
 }
 
 pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
-    let RevertArgs { delete_newer, only_missing, strict, .. } = args;
+    let RevertArgs { delete_newer, only_missing, .. } = args;
     let (keys, selection) = (args.keys.keys("revert")?, args.plan.selection(&args.keys.spelling)?);
     // Connect first, so that a wrong endpoint or password fails before a long replay of a backup.
     let (format, inspector) = open(globals).await?;
@@ -52,7 +52,6 @@ pub async fn run(args: RevertArgs, globals: &Globals) -> Result<(), Failure> {
         args: &args.plan,
         format,
         hex: globals.hex,
-        strict,
         again_at: args.source.absolute_time(),
         export: source
             .saved

@@ -65,7 +65,6 @@ pub async fn run(mut args: UndoArgs, globals: &Globals) -> Result<(), Failure> {
         args: &args.plan,
         format,
         hex: globals.hex,
-        strict: true,
         again_at: None,
         export: Some(export_command(globals, &request.keys, first - 1)),
     };

@@ -97,10 +97,14 @@ async fn leases() {
             (&["lease", "keep-alive", "--once", "1f"], ""),
             (&["lease", "timetolive", "99", "--keys"], ""),
             (&["lease", "revoke", "99"], ""),
-            (&["lease", "keep-alive", "99"], ""),
             (&["lease", "keep-alive", "--once", "99"], ""),
         ],
     );
+    for format in FORMATS {
+        let args = [format, &["lease", "keep-alive", "99"]].concat();
+        let [ours, theirs] = sides.each_ref().map(|side| told(side, &side.run(&args, "")));
+        assert_eq!((ours, theirs.1), ((theirs.0, Some(1)), Some(0)));
+    }
     // The server lists leases in any order.
     compare(&sides, &SIMPLE, &[(&["lease", "revoke", "2f", "-w", "json"], "")]);
     compare(&sides, &FORMATS, &[(&["lease", "list"], "")]);

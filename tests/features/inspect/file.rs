@@ -33,7 +33,7 @@ fn many_binary_keys_come_back_with_equal_bytes() {
             // The last value of the plan is in its temporary file, behind this one.
             user.put(&pairs.last().unwrap().0, b"overwritten").await;
             fs::write(&file, user.ok(&format!("export a --rev {revision}"))).unwrap();
-            let out = user.ok(&format!("import {} --yes", file.path().display()));
+            let out = user.ok(&format!("import {} --yes --overwrite-all", file.path().display()));
             assert!(out.contains(&format!("{} created, 1 updated", keys - 1)), "{out}");
             assert!(user.pairs().await == pairs);
             for format in ["yaml", "json"] {
@@ -133,7 +133,7 @@ fn changes_since_an_export_are_conflicts_on_its_own_cluster() {
             user.ok("del a/deleted");
             let revision = user.put(b"a/added", b"theirs").await;
 
-            let errors = user.run("import - --dry-run", &file, 0).1;
+            let errors = user.run("import - --dry-run --overwrite-all", &file, 0).1;
             assert!(
                 errors.contains("later changes of 2 keys:\n  a/changed\n  a/deleted\n"),
                 "{errors}"
@@ -145,14 +145,19 @@ fn changes_since_an_export_are_conflicts_on_its_own_cluster() {
                     .0;
                 assert!(!plan.contains("conflict"), "{plan}");
             }
-            for flag in ["--strict", "--prune"] {
-                user.run(&format!("import - -y {flag}"), &file, 7);
+            for flag in ["", " --strict", " --prune"] {
+                user.run(&format!("import - -y{flag}"), &file, 7);
                 assert_eq!(user.dump().await, "a/added=theirs a/changed=theirs a/edited=right");
             }
             user.run("import - -y --prune --overwrite a/added", &file, 7);
             assert_eq!(user.dump().await, "a/changed=theirs a/edited=right");
+            user.run("import - -y --only-missing", &file, 0);
+            assert_eq!(user.dump().await, "a/changed=theirs a/deleted=old a/edited=right");
+            user.ok("del a/deleted");
             user.ok(&format!("compaction {revision}"));
-            assert!(user.run("import - -y", &file, 0).1.contains("no longer has revision"));
+            assert!(user.run("import - -y", &file, 7).1.contains("no longer has revision"));
+            assert_eq!(user.dump().await, "a/changed=theirs a/deleted=old a/edited=right");
+            user.run("import - -y --overwrite-all", &file, 0);
             assert_eq!(user.dump().await, "a/changed=old a/deleted=old a/edited=right");
         }
     });

@@ -35,7 +35,7 @@ impl Asking {
     fn confirm(mut self) -> Outcome {
         self.0.stdin.take().unwrap().write_all(b"y\n").unwrap();
         let output = self.0.output();
-        assert_eq!(output.status.code(), Some(1), "{output:?}");
+        assert_eq!(output.status.code(), Some(7), "{output:?}");
         let warns = String::from_utf8_lossy(&output.stderr).contains("also overwrites the keys");
         let mut report: Value = serde_json::from_slice(&output.stdout).unwrap();
         let outcome: Outcome = serde_json::from_value(report["outcome"].take()).unwrap();
@@ -123,7 +123,7 @@ fn leased_newer_and_meanwhile_changed_keys_are_left_alone() {
             let partly = "deleted=old has-lease=old newer=new raced-create=theirs raced-update=theirs updated=old";
             assert_eq!(user.dump().await, partly);
 
-            user.ok(&format!("{revert} --delete-newer -y"));
+            user.fails(&format!("{revert} --delete-newer -y"), 7, "leaves out 1 key");
             assert_eq!(
                 user.dump().await,
                 "deleted=old has-lease=old raced-create=old raced-update=old updated=old"

@@ -116,7 +116,7 @@ fn a_key_gets_its_lease_back_only_on_request_and_while_it_lives() {
             user.fails("undo 2 -y", 7, "leaves out 1 key");
             user.fails("undo 2 --with-leases --dry-run", 0, "take a lock from its holder");
             user.ok("del a z");
-            user.fails("revert a --rev 7", 0, "Warning: the revert is incomplete");
+            user.fails("revert a --rev 7", 7, "the revert is incomplete");
             user.fails("revert a --rev 7 --strict", 7, "leaves out 1 key");
             user.fails("undo 8 --with-leases --dry-run", 0, "can revive a lock");
 

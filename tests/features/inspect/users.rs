@@ -76,14 +76,14 @@ fn a_user_gets_the_part_that_their_roles_allow() {
             let inspector = Inspector::new(alice.client.clone()).with_user("alice");
             let plan = inspector.plan(&RevertRequest::default(), Some(&saved)).await.unwrap();
             assert_eq!((plan.summary.create, plan.skipped.len()), (2, 2));
-            let out = alice.ok(&format!("revert / --prefix --rev {before} --yes"));
+            let out = alice.run(&format!("revert / --prefix --rev {before} --yes"), "", 7).0;
             assert!(out.contains("2 read-only") && out.contains("Reverted 2 of 4"), "{out}");
             assert_eq!(root.ok("ls -r"), "/a/1\n/a/2\n");
             alice.fails(&format!("undo {} -y", before + 1), 7, "were not checked");
             alice.ok(&format!("undo {} /a/ --prefix -y", before + 1));
             let file = root.ok(&format!("export / --rev {before}"));
             assert!(alice.run("import - -y", &file, 7).0.contains("Left out: 5 read-only"));
-            let partial = alice.ok(&format!("export / --rev {before}"));
+            let partial = alice.run(&format!("export / --rev {before}"), "", 7).0;
             assert!(!partial.contains("/secret"));
             assert!(root.run("import - --dry-run", &partial, 0).1.contains("could not read"));
 

@@ -72,7 +72,12 @@ impl Rehearsal {
         let output = self.output();
         let report = super::json(&output);
         assert_eq!(report["verdict"], verdict, "{report:#}");
-        assert_eq!(output.status.code(), Some(i32::from(verdict == "failed")));
+        let code = match verdict {
+            "passed" => 0,
+            "incomplete" => 7,
+            _ => 1,
+        };
+        assert_eq!(output.status.code(), Some(code));
         report
     }
 }
