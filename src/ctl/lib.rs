@@ -40,7 +40,7 @@ mod values;
 mod watch;
 mod web_console;
 
-use std::ffi::OsString;
+use std::ffi::{OsStr, OsString};
 use std::pin::Pin;
 use std::process::ExitCode;
 
@@ -126,6 +126,7 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
     let Cli { mut globals, command } = cli;
     globals.note_sources(&matches);
     let Some(command) = command.filter(|_| !globals.help) else { return explain() };
+    parser::check_surplus(&matches)?;
     parser::check_variables(&root, &matches)?;
     warn_of_variables(&root);
     if globals.debug {
@@ -135,11 +136,11 @@ fn start(program: &str, args: &[OsString], utl: Utl) -> Result<ExitCode, Failure
         Command::Help { mut command } => {
             command.retain(|word| !word.is_empty());
             let (topic, _) = route(&root, &command);
-            if topic.len() <= command.len() {
-                let names = command.iter().map(|name| name.to_string_lossy()).collect::<Vec<_>>();
-                tell(format_args!("there is no command {:?}", names.join(" ")));
-            }
             output::print(help::help(program, &topic).as_bytes())?;
+            if topic.len() <= command.len() {
+                let words = command.join(OsStr::new(" "));
+                return Err(Failure::new(Exit::Error, format!("there is no command {words:?}")));
+            }
         }
         Command::Options => output::print(help::options(&root).as_bytes())?,
         Command::Version => {

@@ -4,9 +4,10 @@ use std::ffi::{OsStr, OsString};
 
 use clap::{Args, Subcommand};
 use quorate_client::methods;
+use quorate_config::Url;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::failure::Failure;
+use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::kv::get::is_serializable;
 use crate::maintenance::replace::{self, ReplaceArgs};
@@ -88,7 +89,15 @@ pub fn urls(text: &str) -> Result<Vec<String>, Failure> {
     match text {
         "" => Err(Failure::arguments("member peer urls not provided")
             .hint("--peer-urls has the URLs at which the other members reach it")),
-        urls => Ok(quorate_flags::value::list(urls).map(str::to_owned).collect()),
+        urls => {
+            // An etcd stores any text on an update, and its members then fail to start. The message
+            // and the exit code are those of a server's refusal.
+            Url::parse_list(urls).map_err(|why| {
+                Failure::new(Exit::Error, "etcdserver: given member URLs are invalid")
+                    .hint(format!("--peer-urls: {why}"))
+            })?;
+            Ok(quorate_flags::value::list(urls).map(str::to_owned).collect())
+        }
     }
 }
 

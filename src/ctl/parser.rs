@@ -1,7 +1,7 @@
 //! The parsing rules that etcdctl adds to those of [`quorate_flags`], and its messages for invalid
 //! command lines.
 //!
-//! - A command that takes no arguments ignores them.
+//! - A command that takes no arguments ignores empty words, and [`check_surplus`] refuses others.
 //! - An environment variable with an invalid value does not fail the command. A boolean flag is
 //!   then false.
 
@@ -9,12 +9,16 @@ use std::ffi::{OsStr, OsString};
 
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::parser::ValueSource;
-use clap::{Arg, ArgMatches, Command};
+use clap::{Arg, ArgMatches, Command, value_parser};
 use quorate_flags::command::is_switch;
 use quorate_flags::value::{boolean, duration, size_limit};
 
 use crate::failure::{Exit, Failure};
 use crate::globals::{variable, with_password};
+use crate::values::at_most;
+
+/// The hidden argument that collects the words of a command that takes none.
+const SURPLUS: &str = "surplus";
 
 /// Applies these rules to `command`, and binds the global flags to their environment variables.
 pub fn with_rules(command: Command) -> Command {
@@ -30,9 +34,19 @@ fn with_own_rules(command: Command) -> Command {
         .mut_args(with_variable)
         .mut_subcommands(with_own_rules);
     if !takes_words {
-        command = command.arg(Arg::new("ignored").num_args(0..).hide(true));
+        command = command
+            .arg(Arg::new(SURPLUS).num_args(0..).value_parser(value_parser!(OsString)).hide(true));
     }
     command
+}
+
+/// Refuses the arguments of a command that takes none.
+pub fn check_surplus(mut matches: &ArgMatches) -> Result<(), Failure> {
+    while let Some((_, below)) = matches.subcommand() {
+        matches = below;
+    }
+    let words = matches.try_get_raw(SURPLUS).ok().flatten();
+    at_most(0, &Vec::from_iter(words.into_iter().flatten())).map(drop)
 }
 
 fn with_variable(arg: Arg) -> Arg {

@@ -44,11 +44,15 @@ pub fn ask_new(user: &str) -> Result<String, Failure> {
     Ok(password)
 }
 
-/// Reads a line from standard input and returns its first word.
+/// Reads a line from standard input and returns its only word.
 pub fn read_word() -> Result<String, Failure> {
     let mut line = String::new();
     io::stdin()
         .read_line(&mut line)
         .map_err(|error| Failure::new(Exit::Error, format!("cannot read the password: {error}")))?;
-    Ok(line.split_whitespace().next().unwrap_or_default().to_owned())
+    if line.split_whitespace().nth(1).is_some() {
+        return Err(Failure::arguments("with --interactive=false, a password has no spaces")
+            .hint("without that flag, give the password in two lines"));
+    }
+    Ok(line.trim().to_owned())
 }

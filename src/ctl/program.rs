@@ -39,10 +39,7 @@ pub fn run<C: Parser, F: Future<Output = Result<(), Failure>>>(
             output::print(help::single(program, root).as_bytes())?;
             return Ok(ExitCode::SUCCESS);
         }
-        if let Some(word) = matches.get_one::<String>("ignored") {
-            let failure = Failure::arguments(format!("unexpected argument {word:?}"));
-            return Err(failure.hint("name the cluster with --endpoints"));
-        }
+        parser::check_surplus(&matches)?;
         parser::check_variables(root, &matches)?;
         crate::warn_of_variables(root);
         crate::block_on(Box::pin(main(cli, &matches)))

@@ -7,6 +7,8 @@ use bytes::Bytes;
 pub use quorate_flags::duration::GoDuration;
 pub use quorate_flags::value::duration;
 
+use crate::failure::Failure;
+
 /// Returns Go's `strconv` error for an invalid number. Scripts match on it.
 fn no_number(function: &str, text: &str, is_digits: bool) -> String {
     let why = if is_digits { "value out of range" } else { "invalid syntax" };
@@ -31,6 +33,23 @@ pub fn unsigned(text: &OsStr, radix: u32) -> Result<u64, String> {
     let digits = has_only_digits(&text, radix) && !text.starts_with(['-', '+']);
     let number = if digits { u64::from_str_radix(&text, radix).ok() } else { None };
     number.ok_or_else(|| no_number("ParseUint", &text, digits))
+}
+
+/// Returns the arguments of a command that takes at most `max`. Empty words behind them are left
+/// out, because they come from unset shell variables and say nothing.
+pub fn at_most<T: AsRef<OsStr>>(max: usize, words: &[T]) -> Result<&[T], Failure> {
+    let (taken, rest) = words.split_at(max.min(words.len()));
+    let Some(word) = rest.iter().map(T::as_ref).find(|word| !word.is_empty()) else {
+        return Ok(taken);
+    };
+    let hint = match max {
+        _ if word.to_str().is_some_and(|word| ["true", "false"].contains(&word)) => {
+            format!("a boolean flag takes its value after =, as in --flag={}", word.display())
+        }
+        0 => "the command takes only flags, and --endpoints names the servers".to_owned(),
+        _ => "put quotes around a key or value that has spaces".to_owned(),
+    };
+    Err(Failure::arguments(format!("unexpected argument {word:?}")).hint(hint))
 }
 
 /// Returns the raw bytes of an argument, because keys and values need not be UTF-8.

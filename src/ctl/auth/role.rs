@@ -13,7 +13,7 @@ use super::names;
 use crate::failure::Failure;
 use crate::globals::Globals;
 use crate::output::{self, Confirmation, Object, Page, Reply, Unsupported, as_message, quoted};
-use crate::values::{bytes, prefix_end};
+use crate::values::{at_most, bytes, prefix_end};
 
 /// The `range_end` of an open-ended range.
 const OPEN: &[u8] = b"\0";
@@ -61,12 +61,7 @@ impl PermissionArgs {
             return Err(Failure::arguments("--from-key and --prefix flags are mutually exclusive"));
         }
         let key = bytes(&words[0]);
-        if key.is_empty() {
-            // An empty key stands for the smallest possible key.
-            let end = if prefix || from_key { OPEN } else { b"" };
-            return Ok((Bytes::from_static(OPEN), Bytes::from_static(end)));
-        }
-        let end = match words.get(1) {
+        let end = match at_most(2, words)?.get(1).filter(|end| !end.is_empty() || !key.is_empty()) {
             None if prefix => prefix_end(&key),
             None if from_key => Bytes::from_static(OPEN),
             None => Bytes::new(),
@@ -77,7 +72,8 @@ impl PermissionArgs {
             }
             Some(end) => bytes(end),
         };
-        Ok((key, end))
+        // An empty key stands for the smallest possible key.
+        Ok((if key.is_empty() { Bytes::from_static(b"\0") } else { key }, end))
     }
 }
 
@@ -281,6 +277,10 @@ mod tests {
         assert_eq!(range(false, true, &["a"]), wanted(b"a", b"\0"));
         assert_eq!(range(true, false, &[""]), wanted(b"\0", b"\0"));
         assert_eq!(range(false, false, &[""]), wanted(b"\0", b""));
+        assert_eq!(range(false, true, &[""]), wanted(b"\0", b"\0"));
+        assert_eq!(range(true, false, &["", ""]), wanted(b"\0", b"\0"));
+        assert_eq!(range(false, false, &["", "z"]), wanted(b"\0", b"z"));
+        assert!(range(true, false, &["", "z"]).is_err() && range(false, true, &["", "z"]).is_err());
         let refused = range(true, false, &["a", "b"]).unwrap_err();
         assert_eq!(refused, "unexpected endkey argument with --prefix flag");
         assert!(range(true, true, &["a"]).is_err());

@@ -76,6 +76,10 @@ fn new_password(user: &str, interactive: bool) -> Result<String, Failure> {
 /// The name and the password of a new user.
 fn credentials(args: AddArgs) -> Result<(String, String), Failure> {
     let [name] = names(args.name, "user add command requires user name as its argument")?;
+    if args.no_password && !args.new_user_password.is_empty() {
+        let message = "--no-password and --new-user-password exclude each other: choose one";
+        return Err(Failure::arguments(message));
+    }
     if args.no_password {
         return Ok((name, String::new()));
     }

@@ -27,8 +27,8 @@ fn parts(line: &[u8]) -> Option<(&[u8], Vec<u8>, &[u8], Vec<u8>)> {
     let (key, rest) = text(&line[open + 1..])?;
     let rest = rest.strip_prefix(b")")?.trim_ascii_start();
     let end = rest.iter().position(|byte| byte.is_ascii_whitespace() || *byte == b'"')?;
-    let (value, _) = text(rest[end..].trim_ascii_start())?;
-    Some((&line[..open], key, &rest[..end], value))
+    let (value, surplus) = text(rest[end..].trim_ascii_start())?;
+    surplus.trim_ascii().is_empty().then_some((&line[..open], key, &rest[..end], value))
 }
 
 /// Parses a comparison.
@@ -37,7 +37,7 @@ pub fn parse(line: &[u8]) -> Result<pb::Compare, Failure> {
     let wrong = |why: String| Failure::new(Exit::Input, why);
     let Some((target, key, operator, value)) = parts(line) else {
         return Err(wrong(format!("malformed comparison: {shown}"))
-            .hint(r#"want something like mod("key") > "0""#));
+            .hint(r#"want something like mod("key") > "0", one in each line"#));
     };
     let result = match operator {
         b"=" => CompareResult::Equal,

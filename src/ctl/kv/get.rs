@@ -14,7 +14,7 @@ use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
 use crate::output::{Format, tell};
 use crate::session::Session;
-use crate::values::bytes;
+use crate::values::{at_most, bytes};
 
 #[derive(Args, Debug)]
 pub struct GetArgs {
@@ -131,6 +131,7 @@ impl GetArgs {
                 "too many arguments, only accept one argument when `--prefix` or `--from-key` is set",
             ));
         }
+        at_most(1, end)?;
         let (sort_order, sort_target) = sort(&self.order, &self.sort_by)?;
         for (name, min, max) in [
             ("CreateRev", self.min_create_rev, self.max_create_rev),

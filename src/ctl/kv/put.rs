@@ -10,7 +10,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::values::{bytes, signed};
+use crate::values::{at_most, bytes, signed};
 
 #[derive(Args, Debug)]
 pub struct PutArgs {
@@ -43,7 +43,7 @@ impl PutArgs {
             let wanted = "put command needs 1 argument and input from stdin or 2 arguments";
             Failure::arguments(wanted)
         };
-        let [key, value @ ..] = &self.pair[..] else { return Err(few()) };
+        let [key, value @ ..] = at_most(2, &self.pair)? else { return Err(few()) };
         let value = match value {
             [] if self.ignore_value => Bytes::new(),
             _ if self.ignore_value => {

@@ -63,7 +63,10 @@ pub fn global_flags_first(path: &[&clap::Command], mut args: Vec<OsString>) -> V
 
 /// Runs the offline command `snapshot <name>` through `utl`.
 pub fn offline(name: &str, args: OfflineArgs, globals: &Globals, utl: Utl) -> ExitCode {
-    let texts = args.args.iter().map(|arg| arg.to_string_lossy().into_owned());
+    let texts = match args.args.into_iter().map(OsString::into_string).collect() {
+        Ok::<Vec<_>, _>(texts) => texts,
+        Err(word) => return crate::failed(Failure::arguments(format!("{word:?} is not UTF-8"))),
+    };
     let mut words = vec!["snapshot".to_owned(), name.to_owned()];
     words.extend(texts);
     if globals.write_out != "simple" {

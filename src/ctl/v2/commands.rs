@@ -19,6 +19,13 @@ pub struct Command {
     pub below: &'static [Command],
 }
 
+impl Command {
+    /// Returns the number of arguments that the usage line allows.
+    pub fn words_max(&self) -> usize {
+        if self.args.contains("...") { usize::MAX } else { self.args.split_whitespace().count() }
+    }
+}
+
 const fn flag(names: &'static [&'static str], value: Value, help: &'static str) -> Flag {
     Flag { names, value, help }
 }
@@ -105,7 +112,7 @@ pub const COMMANDS: &[Command] = &[
     },
     command("setdir", "create a new directory or update an existing directory TTL", "<key>", &[TTL]),
     command("update", "update an existing key with a given value", "<key> <value>", &[TTL]),
-    command("updatedir", "update an existing directory", "<key> <value>", &[TTL]),
+    command("updatedir", "update an existing directory", "<key>", &[TTL]),
     command("watch", "watch a key for changes", "<key>", &[
         flag(&["forever", "f"], Value::Bool, "forever watch a key until CTRL+C"),
         AFTER,

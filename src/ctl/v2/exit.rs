@@ -7,6 +7,8 @@ pub const BAD_CONNECTION: u8 = 2;
 pub const NO_TOPIC: u8 = 3;
 pub const SERVER_ERROR: u8 = 4;
 pub const UNHEALTHY: u8 = 5;
+/// The code by which a shell reports SIGINT.
+pub const INTERRUPTED: u8 = 130;
 
 /// A failed command's exit code, and its message for standard error.
 #[derive(Debug)]

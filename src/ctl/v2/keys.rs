@@ -1,6 +1,6 @@
 //! `get`, `ls`, `mk`, `mkdir`, `rm`, `rmdir`, `set`, `setdir`, `update` and `updatedir`.
 
-use std::io::Read;
+use std::io::{ErrorKind, Read};
 use std::time::Duration;
 
 use quorate_client::v2::{Delete, Exists, Node, Response, Write};
@@ -8,7 +8,7 @@ use quorate_client::v2::{Delete, Exists, Node, Response, Write};
 use super::exit::{BAD_ARGS, CommandExit};
 use super::flags::ParsedArgs;
 use super::session::Session;
-use crate::output::{print, tell};
+use crate::output::print;
 
 /// Returns the key, which is the first argument.
 pub fn key(args: &ParsedArgs) -> Result<&str, CommandExit> {
@@ -26,8 +26,15 @@ fn value(args: &ParsedArgs) -> Result<String, CommandExit> {
     let mut text = String::new();
     match std::io::stdin().read_to_string(&mut text) {
         Ok(length) if length > 0 => Ok(text),
+        Err(error) if error.kind() == ErrorKind::InvalidData => Err(no_text("standard input")),
         _ => Err(CommandExit::error(BAD_ARGS, "value required")),
     }
+}
+
+/// Returns the failure for bytes that are not UTF-8, which a server's JSON would replace.
+pub fn no_text(what: impl std::fmt::Display) -> CommandExit {
+    let why = "is not UTF-8, and the v2 API holds only text: encode it, or use the v3 API";
+    CommandExit::error(BAD_ARGS, format_args!("{what} {why}"))
 }
 
 fn ttl(args: &ParsedArgs) -> Option<Duration> {
@@ -37,11 +44,9 @@ fn ttl(args: &ParsedArgs) -> Option<Duration> {
 
 /// Prints a response in the format of `--output`.
 pub fn show(response: &Response, format: &str) -> Result<(), CommandExit> {
-    match rendered(response, format) {
-        Some(text) => print(text.as_bytes())?,
-        None => tell(format_args!("Unsupported output format: {format}")),
-    }
-    Ok(())
+    let unknown =
+        || CommandExit::with(BAD_ARGS, format_args!("Unsupported output format: {format}"));
+    Ok(print(rendered(response, format).ok_or_else(unknown)?.as_bytes())?)
 }
 
 /// Formats a response as etcdctl does. Returns `None` if `format` is unknown.

@@ -16,9 +16,10 @@ use std::process::ExitCode;
 use quorate_client::v2::Exists;
 
 use crate::output::print;
+use crate::values::at_most;
 use accounts::{Access, nothing, single};
 use commands::{COMMANDS, Command, GLOBALS};
-use exit::{BAD_ARGS, CommandExit, NO_TOPIC};
+use exit::{BAD_ARGS, CommandExit, INTERRUPTED, NO_TOPIC};
 use flags::ParsedArgs;
 use session::Session;
 
@@ -35,7 +36,8 @@ pub fn run(args: &[OsString]) -> ExitCode {
 }
 
 fn start(args: &[OsString]) -> Result<(), CommandExit> {
-    let args: Vec<String> = args.iter().map(|arg| arg.to_string_lossy().into_owned()).collect();
+    let args = args.iter().cloned().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
+    let args = args.map_err(|arg| keys::no_text(format_args!("the argument {arg:?}")))?;
     let explain = |text: String| Ok::<_, CommandExit>(print(text.as_bytes())?);
     let globals = match flags::parse(GLOBALS, &args) {
         Ok(globals) => globals,
@@ -81,14 +83,24 @@ fn start(args: &[OsString]) -> Result<(), CommandExit> {
         }
     };
 
+    // The commands of groups count their arguments themselves, with etcdctl's messages.
+    if !path.contains(' ') {
+        at_most(command.words_max(), &args.words)
+            .map_err(|failure| CommandExit::error(BAD_ARGS, failure))?;
+    }
+    let runs_on = matches!(&*path, "watch" | "exec-watch") || args.is("forever");
+
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let runtime = runtime
         .map_err(|error| CommandExit::with(BAD_ARGS, format_args!("cannot start: {error}")))?;
     let done = runtime.block_on(async {
         tokio::select! {
             done = dispatch(&path, &globals, &args) => done,
-            // Ctrl-C is the normal way to end a watch, so it is not a failure.
-            _ = tokio::signal::ctrl_c() => Ok(()),
+            // Ctrl-C is the normal way to end a watch. Any other command is left unfinished.
+            _ = tokio::signal::ctrl_c() => match runs_on {
+                true => Ok(()),
+                false => Err(CommandExit::with(INTERRUPTED, "interrupted")),
+            },
         }
     });
     runtime.shutdown_background();

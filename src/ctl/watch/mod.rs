@@ -17,7 +17,7 @@ use crate::globals::Globals;
 use crate::kv::prefix_range;
 use crate::output::{self, Printer, quoted, tell};
 use crate::session::{Session, Wait};
-use crate::values::{argument, bytes};
+use crate::values::{argument, at_most, bytes};
 use reply::event_name;
 use stream::{Watch, WatchMessage};
 
@@ -78,7 +78,7 @@ impl WatchArgs {
             let why = "bad number of arguments (found separator --, but no commands)";
             return Err(Failure::arguments(why));
         }
-        let range = match (&self.range[..], &preset.0[..]) {
+        let range = match (at_most(2, &self.range)?, &preset.0[..]) {
             ([], []) => {
                 return Err(Failure::arguments("bad number of arguments")
                     .hint("name a key; --prefix '' watches all keys"));
@@ -122,6 +122,9 @@ pub fn open(globals: &Globals) -> Result<(Session, Printer), Failure> {
 pub async fn run(args: WatchArgs, globals: &Globals) -> Result<(), Failure> {
     let preset = Preset::read()?;
     if args.interactive {
+        at_most(0, &[args.range, args.command].concat()).map_err(|failure| {
+            failure.hint("with --interactive, each line of standard input has its own arguments")
+        })?;
         let (session, printer) = open(globals)?;
         return lines::run(session, printer, &preset).await;
     }

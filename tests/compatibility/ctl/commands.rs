@@ -437,7 +437,7 @@ async fn an_empty_word_before_a_command_is_its_first_argument() {
             (&["", "-w", "json", "lease", "list"], 0, "revision"),
             (&["", "get", "--prefix"], 0, "value"),
             (&[""], 0, "member"),
-            (&["", "put", "a", "b"], 1, ""),
+            (&["", "put", "a"], 1, ""),
             (&["", "del", "--prefix", "a"], 128, ""),
             (&["", "user", "list"], 128, ""),
             (&["", "nonsense"], 1, ""),

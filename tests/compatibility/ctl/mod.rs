@@ -4,6 +4,7 @@
 //! Each tool talks to its own member. Both members have the same ID, so only addresses, times and
 //! lease IDs differ.
 
+mod arguments;
 mod commands;
 mod running;
 mod sockets;

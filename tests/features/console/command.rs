@@ -24,7 +24,7 @@ fn wrong_flags_are_refused_with_their_reason() {
         (&listen, "choose another port with --listen"),
         ("--cacert=no-such-file", "no-such-file"),
         ("--endpoint=a:1", "did you mean --endpoints?"),
-        ("db:2379", "name the cluster with --endpoints"),
+        ("db:2379", "--endpoints names the servers"),
     ] {
         let (lines, errors, code) =
             Running::start(command(&[nowhere.clone(), flag.to_owned()])).end();
