@@ -70,6 +70,12 @@ impl Snapshot {
     }
 }
 
+/// Whether a range has the order of the key index, and so needs no sort. A sort target without an
+/// order is ascending.
+pub fn is_in_key_order(request: &RangeRequest) -> bool {
+    request.sort_target() == SortTarget::Key && request.sort_order() != SortOrder::Descend
+}
+
 /// When to end a read that returns only one chunk of a larger range.
 #[derive(Clone, Copy, Debug)]
 pub struct Cutoff {
@@ -144,12 +150,6 @@ impl RangeRead<'_, '_> {
         let is_newest = self.at == now
             || self.store.find(key, now).is_some_and(|newest| newest.modified == found.modified);
         is_newest.then(|| leases.lease_of(key).map_or(0, |lease| lease.0))
-    }
-
-    fn is_filtered(&self) -> bool {
-        let r = self.request;
-        [r.min_mod_revision, r.max_mod_revision, r.min_create_revision, r.max_create_revision]
-            != [0; 4]
     }
 
     /// Whether a key passes the request's revision filters. A bound of 0 means no bound.
@@ -297,12 +297,9 @@ impl RangeScan {
         output: &mut Output<'_>,
     ) -> Result<bool, ReadError> {
         let RangeScan { cursor, matched, sort, summary, .. } = self;
-        let (order, target) = (read.request.sort_order(), read.request.sort_target());
         let limit = usize::try_from(read.request.limit).ok().filter(|limit| *limit > 0);
         let limit = limit.unwrap_or(usize::MAX);
-        let in_key_order = target == SortTarget::Key && order != SortOrder::Descend;
-        // With a sort target but no sort order, etcd sorts only the first `limit + 1` keys.
-        let sorts_all = order != SortOrder::None || read.is_filtered();
+        let in_key_order = is_in_key_order(read.request);
         cursor.visit(keys, meter, |key, found, meter| {
             summary.count += 1;
             if !read.passes(found) {
@@ -320,7 +317,7 @@ impl RangeScan {
             let key: Box<[u8]> = if read.is_index_only() { key.into() } else { Box::default() };
             meter.spent.bytes += key.len() as u64;
             sort.offer(Row { rank, position: *matched, found, key }, limit);
-            Ok(sorts_all || !summary.more)
+            Ok(true)
         })
     }
 }

@@ -130,26 +130,32 @@ impl Pair {
         let mut treated = Vec::new();
         for (step, call) in calls {
             match rules::treatment(other, step, &self.world) {
-                Treatment::Both => treated.push((step, call, None)),
-                Treatment::Alone(answer) => treated.push((step, call, Some(answer))),
                 Treatment::Neither => {}
+                treatment => treated.push((step, call, treatment)),
             }
         }
         let ours = join_all(treated.iter().map(|(step, call, _)| self.ours.ask(step.who, call)));
         let them = &self.theirs;
-        let theirs = join_all(treated.iter().map(|(step, call, expected)| async move {
-            match expected {
-                Some(answer) => answer.clone(),
-                None => them.ask(step.who, call).await,
+        let theirs = join_all(treated.iter().map(|(step, call, treatment)| async move {
+            match treatment {
+                Treatment::Alone(answer) => answer.clone(),
+                Treatment::Reworded(same) => match (call, them.ask(step.who, same).await) {
+                    (Call::RangeStream(_), Ok(Reply::Range(whole))) => {
+                        Ok(Reply::RangeStream(whole))
+                    }
+                    (_, answer) => answer,
+                },
+                _ => them.ask(step.who, call).await,
             }
         }));
         let (ours, theirs) = tokio::join!(ours, theirs);
         let mut replies = Vec::new();
-        for (((step, call, expected), mut ours), mut theirs) in
+        for (((step, call, treatment), mut ours), mut theirs) in
             treated.into_iter().zip(ours).zip(theirs)
         {
             (self.setting.change)(call, &mut ours);
-            if expected.is_none() {
+            let is_asked_of_both = !matches!(treatment, Treatment::Alone(_));
+            if is_asked_of_both {
                 rules::rewrite(other, step, &self.world, &mut theirs);
             }
             if ours != theirs {
@@ -167,7 +173,7 @@ impl Pair {
                     _ => return Err(difference),
                 }
             }
-            replies.push(ours.ok().filter(|_| expected.is_none()));
+            replies.push(ours.ok().filter(|_| is_asked_of_both));
         }
         Ok(replies)
     }

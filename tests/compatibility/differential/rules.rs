@@ -23,6 +23,8 @@ use crate::kit::server::{Kind, error, kv};
 #[allow(clippy::large_enum_variant, reason = "one at a time, and it is moved once")]
 pub enum Treatment {
     Both,
+    /// etcd gets this call instead, which means the same.
+    Reworded(Call),
     /// Only the program under test gets the call, and must answer this.
     Alone(Answer),
     Neither,
@@ -33,6 +35,8 @@ pub enum Rule {
     Neither(fn(&Step, &World) -> bool),
     /// Only the program under test gets the call. This is the expected answer.
     Alone(fn(&Step, &World) -> Option<Answer>),
+    /// etcd answers the call wrongly, so it gets the returned call, which means the same.
+    Reword(fn(&Call) -> Option<Call>),
     /// Both members get the call. The function turns etcd's answer into that of the program under
     /// test, and returns whether it changed anything.
     Mend(fn(&Step, &World, &mut Answer) -> bool),
@@ -40,7 +44,7 @@ pub enum Rule {
     MendFirst(fn(&Watcher, &World, &mut pb::WatchResponse) -> bool),
 }
 
-use Rule::{Alone, Mend, MendFirst, Neither};
+use Rule::{Alone, Mend, MendFirst, Neither, Reword};
 
 /// Rules, and the reason of each.
 pub type Rules = &'static [(&'static str, Rule)];
@@ -66,15 +70,15 @@ const RULES: Rules = &[
         Neither(hashes_forgotten),
     ),
     (
-        "a range in chunks with a target but no order counts only what is behind the last key of that order",
-        Neither(counts_by_target),
-    ),
-    (
         "the services for locks and elections give an invalid token the code Unknown",
         Mend(token_code),
     ),
     ("a range of keys only has no leases, unless it is sorted by value", Mend(leases_of_keys)),
     ("a grant may leave a wider permission for its range in force", Alone(leaves_wider)),
+    (
+        "with a sort target but no order, only the first keys are sorted, or those of each chunk",
+        Reword(names_the_order),
+    ),
     (
         "in a rare race, a watcher sends past events before it is noted that `prev_kv` is wanted",
         MendFirst(late_prev_kv),
@@ -107,6 +111,12 @@ pub fn treatment(other: Kind, step: &Step, world: &World) -> Treatment {
                 Some(answer) => Treatment::Alone(answer),
                 None => continue,
             },
+            Reword(reword) => {
+                match if let Act::Call(call) = &step.act { reword(call) } else { None } {
+                    Some(call) => Treatment::Reworded(call),
+                    None => continue,
+                }
+            }
             Neither(_) | Mend(_) | MendFirst(_) => continue,
         };
         is_needed(reason);
@@ -297,9 +307,38 @@ fn hashes_forgotten(step: &Step, world: &World) -> bool {
         if request.revision <= world.forgotten && world.compactions.contains(&request.revision))
 }
 
-fn counts_by_target(step: &Step, _: &World) -> bool {
-    matches!(&step.act, Act::Call(Call::RangeStream(request))
-        if request.sort_order == 0 && request.sort_target != 0 && request.limit > 0)
+/// etcd sorts all keys if the order is named, if there is a filter, or if nothing limits them. Its
+/// streams take no order, so it is asked for the range in one piece.
+fn names_the_order(call: &Call) -> Option<Call> {
+    fn is_misread(range: &pb::RangeRequest) -> bool {
+        let pb::RangeRequest { min_mod_revision: a, max_mod_revision: b, .. } = *range;
+        let pb::RangeRequest { min_create_revision: c, max_create_revision: d, .. } = *range;
+        range.sort_order == 0 && (1..=4).contains(&range.sort_target) && [a, b, c, d] == [0; 4]
+    }
+    fn in_range(range: &mut pb::RangeRequest) {
+        if is_misread(range) && range.limit > 0 {
+            range.sort_order = 1;
+        }
+    }
+    fn in_txn(txn: &mut pb::TxnRequest) {
+        for op in txn.success.iter_mut().chain(&mut txn.failure) {
+            match &mut op.request {
+                Some(Op::RequestRange(range)) => in_range(range),
+                Some(Op::RequestTxn(txn)) => in_txn(txn),
+                _ => {}
+            }
+        }
+    }
+    let mut reworded = call.clone();
+    match &mut reworded {
+        Call::RangeStream(range) if is_misread(range) => {
+            return Some(Call::Range(pb::RangeRequest { sort_order: 1, ..range.clone() }));
+        }
+        Call::Range(range) => in_range(range),
+        Call::Txn(txn) => in_txn(txn),
+        _ => {}
+    }
+    (reworded != *call).then_some(reworded)
 }
 
 fn leaves_wider(step: &Step, world: &World) -> Option<Answer> {

@@ -9,4 +9,5 @@ mod grpc;
 mod hash;
 mod lock;
 mod probes;
+mod ranges;
 mod snapshot;

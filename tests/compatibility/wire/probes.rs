@@ -59,7 +59,8 @@ async fn ranges() {
         let counted = pb::RangeRequest { count_only: true, ..limited.clone() };
         let reply = api.range(counted).await.unwrap();
         assert_eq!((reply.kvs.len(), reply.more, reply.count), (0, false, 4), "{kind:?}");
-        // A sort target with a limit: only the first keys, one more than the limit, are sorted.
+        // A sort target with a limit: etcd is right only if the first keys, one more than the
+        // limit, hold the answer. They do here.
         let sorted = pb::RangeRequest { sort_target: SortTarget::Mod as i32, ..limited.clone() };
         let reply = api.range(sorted.clone()).await.unwrap();
         assert_eq!((keys(&reply.kvs), reply.more), (vec!["a".into(), "c".into()], true));

@@ -2,7 +2,7 @@
 
 pub mod forward;
 mod gateway;
-mod grpc;
+pub mod grpc;
 mod headers;
 mod http2;
 mod leasing;

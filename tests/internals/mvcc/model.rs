@@ -512,6 +512,49 @@ impl Run {
     }
 }
 
+/// Removes the ranges of a transaction that can be read, and gives the others their plainest form.
+/// As in etcd, a range at a revision that cannot be read refuses its whole transaction.
+fn without_reads(txn: &pb::TxnRequest, twin: &Twin) -> pb::TxnRequest {
+    let without = |op: &pb::RequestOp| {
+        let request = match op.request.clone()? {
+            Op::RequestRange(pb::RangeRequest { key, revision, .. }) => {
+                (revision != 0 && twin.readable(revision).is_err()).then_some(())?;
+                Op::RequestRange(pb::RangeRequest { key, revision, ..Default::default() })
+            }
+            Op::RequestTxn(nested) => Op::RequestTxn(without_reads(&nested, twin)),
+            write => write,
+        };
+        Some(pb::RequestOp { request: Some(request) })
+    };
+    let [success, failure] =
+        [&txn.success, &txn.failure].map(|ops| ops.iter().filter_map(without).collect());
+    pb::TxnRequest { compare: txn.compare.clone(), success, failure }
+}
+
+/// Only the member whose client waits runs the reads.
+#[test]
+fn the_reads_of_a_transaction_change_no_write() {
+    let mut rng = Random::new(seeded::seed("MVCC_SEED"));
+    let (mut twin, mut rigs) = (Twin::new(), [(); 3].map(|()| Rig::new()));
+    for _ in 0..1000 {
+        let (revision, compacted) = (twin.revision(), twin.compacted);
+        let request = Maker { rng: &mut rng, revision, compacted }.request();
+        let plain = match &request {
+            Command::Txn(txn) => Command::Txn(without_reads(txn, &twin)),
+            other => other.clone(),
+        };
+        let written = |rig: &mut Rig, command: &Command, has_waiter| {
+            let events = rig.apply(command.clone(), has_waiter).1.events;
+            (rig.machine.store.now().revision(), events)
+        };
+        let answered = written(&mut rigs[0], &request, true);
+        assert_eq!(answered, written(&mut rigs[1], &request, false), "{request:?}");
+        assert_eq!(answered, written(&mut rigs[2], &plain, true), "{request:?}");
+        drop(twin.apply(&request));
+        assert_eq!(answered.0, twin.revision(), "{request:?}");
+    }
+}
+
 #[test]
 fn random_histories_match_the_twin() {
     let setting = |name: &str| -> Option<u64> {

@@ -91,18 +91,8 @@ pub fn range(state: &State, request: &pb::RangeRequest) -> (Vec<KeyValueBytes>, 
     }
     let (order, target) = (request.sort_order(), request.sort_target());
     let limit = request.limit.max(0) as usize;
-    let bounds = [
-        request.min_mod_revision,
-        request.max_mod_revision,
-        request.min_create_revision,
-        request.max_create_revision,
-    ];
-    let in_order =
-        matches!((order, target), (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key));
-    if limit > 0 && in_order && bounds == [0; 4] {
-        rows.truncate(limit + 1);
-    }
-    let [min_mod, max_mod, min_create, max_create] = bounds;
+    let (min_mod, max_mod) = (request.min_mod_revision, request.max_mod_revision);
+    let (min_create, max_create) = (request.min_create_revision, request.max_create_revision);
     rows.retain(|kv| max_mod == 0 || kv.mod_revision <= max_mod);
     rows.retain(|kv| min_mod == 0 || kv.mod_revision >= min_mod);
     rows.retain(|kv| max_create == 0 || kv.create_revision <= max_create);

@@ -1,11 +1,14 @@
 //! `RangeStream`: a range that is sent in chunks.
+//!
+//! In key order, each chunk is a read of its own, which begins behind the last key of the previous
+//! one. Any other order depends on all keys, so that range is a single read, and is cut afterwards.
 
 use bytes::Bytes;
-use futures_util::stream;
+use futures_util::{TryStreamExt as _, stream};
 use prost::Message as _;
 use quorate_core::admission::top::{Labels, Usage};
 use quorate_core::mvcc::query::Query;
-use quorate_core::mvcc::range::Cutoff;
+use quorate_core::mvcc::range::{Cutoff, is_in_key_order};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_telemetry::metrics::Method;
@@ -119,10 +122,14 @@ pub(super) async fn open(
         header: None,
         done: false,
     };
-    let chunks = stream::try_unfold(chunks, |mut chunks| async move {
-        Ok(chunks.next().await?.map(|chunk| (chunk, chunks)))
-    });
-    let chunks = AbortableStream::new(Box::pin(chunks), leaderless);
+    let chunks: Responses<Chunk> = if is_in_key_order(&chunks.request) {
+        Box::pin(stream::try_unfold(chunks, |mut chunks| async move {
+            Ok(chunks.next().await?.map(|chunk| (chunk, chunks)))
+        }))
+    } else {
+        Box::pin(stream::once(chunks.sorted()).try_flatten())
+    };
+    let chunks = AbortableStream::new(chunks, leaderless);
     Ok(Box::pin(MeteredStream::new(chunks, deadline, call)))
 }
 
@@ -145,16 +152,29 @@ struct Chunks {
 }
 
 impl Chunks {
-    async fn read(&self, query: Query) -> Result<Answer<pb::RangeResponse>, Status> {
+    /// The answer is a complete message only if its rows take at most `whole_max` bytes.
+    async fn read(
+        &self,
+        query: Query,
+        whole_max: usize,
+    ) -> Result<Answer<pb::RangeResponse>, Status> {
         let origin = RequestContext { metadata: &self.metadata, extensions: &self.extensions };
         let mut reader = Reader::new(&self.kv.0, &self.principal, origin);
-        let answer = reader.read_bulk(&query, usize::MAX).await;
+        let answer = reader.read_bulk(&query, whole_max).await;
         self.kv.record_range(&query, reader.took, &answer);
-        answer.inspect_err(|status| {
+        let answer = answer.inspect_err(|status| {
             let asked = || slow_log::Excerpt::of(&self.request).content();
             let (credentials, remote) = (origin.credentials(), call::remote(&self.extensions));
             self.kv.0.log_if_denied(status, credentials, Method::RangeStream, asked, remote);
-        })
+        })?;
+        self.kv.0.member.record_usage(&self.labels, Usage::more(answer.cost()));
+        self.kv.0.member.charge_response(&self.receipt, AnyMessage::length(&answer));
+        Ok(answer)
+    }
+
+    async fn sorted(self) -> Result<Responses<Chunk>, Status> {
+        let query = Query::Range(self.request.clone(), Cutoff::NONE);
+        Ok(self.read(query, CHUNK_BYTES).await?.into_chunks())
     }
 
     async fn next(&mut self) -> Result<Option<Chunk>, Status> {
@@ -170,10 +190,8 @@ impl Chunks {
         // has ended has no further keys to count.
         let counts_rest = self.left.is_some_and(|left| left <= self.chunk_keys);
         let cutoff = Cutoff { bytes: CHUNK_BYTES, counts_rest };
-        let answer = self.read(Query::Range(request, cutoff)).await?;
+        let answer = self.read(Query::Range(request, cutoff), usize::MAX).await?;
         let cost = answer.cost();
-        self.kv.0.member.record_usage(&self.labels, Usage::more(cost));
-        self.kv.0.member.charge_response(&self.receipt, AnyMessage::length(&answer));
         let (seen, reserved) = answer.into_whole().await?;
         if self.header.is_none() {
             self.header = seen.header;

@@ -10,6 +10,7 @@ use futures_util::stream;
 use prost::Message;
 use quorate_core::admission::{Cost, Flow, Lane};
 use quorate_core::mvcc::query::QuerySummary;
+use quorate_proto::etcdserverpb as pb;
 use quorate_proto::json::Json;
 use tonic::Status;
 
@@ -192,6 +193,36 @@ impl<R: Message> Answer<R> {
                 Ok((response(&summary, rows), Some((memory, flow))))
             }
         }
+    }
+}
+
+impl Answer<pb::RangeResponse> {
+    /// Returns the range as the messages of a `RangeStream`, with one slice of rows in each. Only
+    /// the last has the header and the counts.
+    pub fn into_chunks(self) -> Responses<Answer<pb::RangeStreamResponse>> {
+        let Answer { message, cost, bulk, .. } = self;
+        let chunk = move |range, reserved| {
+            Answer::new(pb::RangeStreamResponse { range_response: Some(range) }, cost, reserved)
+        };
+        let whole = match bulk {
+            None => chunk(message, None),
+            Some(Bulk::Reserved(memory, flow)) => chunk(message, Some((memory, flow))),
+            Some(Bulk::Rows(pending)) => {
+                let first = Some((pending.read.park(), message));
+                return Box::pin(stream::try_unfold(first, move |state| async move {
+                    let Some((parked, last)) = state else { return Ok(None) };
+                    let (read, kvs, memory) = parked.await?.next_slice().await?;
+                    let reserved = Some((memory, read.cursor.flow));
+                    Ok(Some(if read.has_rows() {
+                        let range = pb::RangeResponse { kvs, ..Default::default() };
+                        (chunk(range, reserved), Some((read.park(), last)))
+                    } else {
+                        (chunk(pb::RangeResponse { kvs, ..last }, reserved), None)
+                    }))
+                }));
+            }
+        };
+        Box::pin(stream::iter([Ok(whole)]))
     }
 }
 

@@ -132,6 +132,21 @@ impl BulkRead {
         self.on_reader_thread(work).await.inspect(|(read, _)| read.set_idle(true))
     }
 
+    /// Returns the next rows, with a reservation for them and their encoded copy.
+    pub async fn next_slice(mut self: Box<Self>) -> Result<(Box<Self>, Rows, Reservation), Status> {
+        let keep = |rows: Rows, mut memory: Reservation| {
+            memory.resize(2 * memory_of(&rows));
+            Ok((rows, memory))
+        };
+        loop {
+            let (read, (rows, memory)) = self.next_piece(2, keep).await?;
+            if !rows.is_empty() || !read.has_rows() {
+                return Ok((read, rows, memory));
+            }
+            self = read;
+        }
+    }
+
     /// Returns the memory reservation for the next piece. A read that already holds memory must not
     /// wait for more. Such a read gets an empty reservation, and `self.memory` covers the piece
     /// until it is encoded.
