@@ -1,4 +1,6 @@
-//! Lease keep-alives. Clients that renew the same lease concurrently share one upstream call.
+//! Lease keep-alives. Clients that renew the same lease concurrently share one upstream call. It
+//! begins after all their requests, because an earlier answer may call a lease gone that was granted
+//! since.
 //!
 //! Each renewal is a separate call rather than a message on a shared stream, because a member
 //! blocks a stream while one of its leases is expiring.
@@ -57,18 +59,18 @@ pub(super) async fn renew(
 /// The framed response, or an error status.
 type Outcome = Result<Bytes, Status>;
 
-/// The renewals in flight, each with the clients that wait for it.
+/// The leases with a renewal in flight, each with the clients that wait for the next one.
 #[derive(Default)]
 pub(crate) struct Renewals(Mutex<FxHashMap<(Caller, i64), Vec<oneshot::Sender<Outcome>>>>);
 
 impl Renewals {
-    /// Returns the number of clients that wait for a renewal.
+    /// Returns the number of clients that wait for a renewal to begin.
     #[cfg(test)]
     pub(super) fn waiting(&self) -> usize {
         self.0.lock().values().map(Vec::len).sum()
     }
 
-    /// Starts a renewal, or joins the one in flight for the same caller and lease.
+    /// Starts a renewal, or waits for the one that follows the caller's renewal in flight.
     fn renew(
         self: &Arc<Self>,
         caller: &Caller,
@@ -88,19 +90,31 @@ impl Renewals {
         // The renewal gets its own task, because the client that started it may disconnect while
         // others still wait.
         spawn(async move {
-            let done = renew(&upstreams.client(), &lock.0.headers(), lease).await;
-            let outcome = done.map_err(|error| match error.error {
-                // Clients retry after `Unavailable`.
-                CallError::Late(_) => Status::new(code::UNAVAILABLE, error.to_string()),
-                _ => Status::from(&error),
-            });
-            let waiting = renewals.0.lock().remove(&lock);
-            for sender in waiting.unwrap_or_default() {
-                // Sending fails for a client that has disconnected meanwhile.
-                let _ = sender.send(outcome.clone());
+            while let Some(waiting) = renewals.take_waiting(&lock) {
+                let done = renew(&upstreams.client(), &lock.0.headers(), lease).await;
+                let outcome = done.map_err(|error| match error.error {
+                    // Clients retry after `Unavailable`.
+                    CallError::Late(_) => Status::new(code::UNAVAILABLE, error.to_string()),
+                    _ => Status::from(&error),
+                });
+                for sender in waiting {
+                    // Sending fails for a client that has disconnected meanwhile.
+                    let _ = sender.send(outcome.clone());
+                }
             }
         });
         outcome
+    }
+
+    /// Returns the clients of the next renewal. If there are none, no renewal is in flight any more.
+    fn take_waiting(&self, lock: &(Caller, i64)) -> Option<Vec<oneshot::Sender<Outcome>>> {
+        let mut under_way = self.0.lock();
+        let waiting = std::mem::take(under_way.get_mut(lock)?);
+        if waiting.is_empty() {
+            under_way.remove(lock);
+            return None;
+        }
+        Some(waiting)
     }
 
     /// Handles the call `LeaseKeepAlive`.

@@ -72,32 +72,36 @@ async fn proxied(
     (proxy, client(&address), played)
 }
 
+/// The lease is granted while the answer to the first keep-alive is on its way.
 #[tokio::test]
-async fn a_renewal_is_shared_by_those_who_wait_for_it() {
+async fn a_renewal_is_shared_by_those_who_have_asked_before_it() {
+    static TTL: AtomicU32 = AtomicU32::new(0);
     let (proxy, client, members) = proxied(1, |path, request| {
         assert_eq!(path, methods::LEASE_KEEP_ALIVE.path());
         let pb::LeaseKeepAliveRequest { id } = Message::decode(request).unwrap();
-        Ok(encoded(&pb::LeaseKeepAliveResponse { id, ttl: 9, ..Default::default() }))
+        let ttl = TTL.swap(9, Ordering::Relaxed).into();
+        Ok(encoded(&pb::LeaseKeepAliveResponse { id, ttl, ..Default::default() }))
     })
     .await;
+    let calls = || members[0].0.calls.load(Ordering::Relaxed);
     let mut streams: Vec<Stream<_, pb::LeaseKeepAliveResponse>> = Vec::new();
-    for _ in 0..10 {
+    for earlier in 0..10 {
         let mut stream = client.stream(methods::LEASE_KEEP_ALIVE).await.unwrap();
         stream.send_message(&pb::LeaseKeepAliveRequest { id: 5 }).unwrap();
         streams.push(stream);
+        let all_wait = async {
+            while calls() == 0 || proxy.0.renewals.waiting() < earlier {
+                tokio::time::sleep(Duration::from_millis(1)).await;
+            }
+        };
+        timeout(TIMEOUT, all_wait).await.unwrap();
     }
-    let all_wait = async {
-        while proxy.0.renewals.waiting() < streams.len() {
-            tokio::time::sleep(Duration::from_millis(1)).await;
-        }
-    };
-    timeout(TIMEOUT, all_wait).await.unwrap();
-    members[0].0.may_answer.add_permits(1);
-    for stream in &mut streams {
+    members[0].0.may_answer.add_permits(2);
+    for (earlier, stream) in streams.iter_mut().enumerate() {
         let reply = timeout(TIMEOUT, stream.message()).await.unwrap().unwrap().unwrap();
-        assert_eq!((reply.id, reply.ttl), (5, 9));
+        assert_eq!((reply.id, reply.ttl), (5, if earlier == 0 { 0 } else { 9 }));
     }
-    assert_eq!(members[0].0.calls.load(Ordering::Relaxed), 1);
+    assert_eq!(calls(), 2);
 }
 
 #[tokio::test]
