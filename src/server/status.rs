@@ -423,7 +423,7 @@ impl From<RequestError> for Status {
             RequestError::Apply(error) => error.into_status(),
             RequestError::Reconfig(error) => error.into_status(),
             RequestError::OverQuota => no_space(),
-            RequestError::Transferring => proposal_dropped(),
+            RequestError::Transferring | RequestError::Outdated => proposal_dropped(),
             RequestError::NoLeader => deadline_exceeded(),
             RequestError::NotServing => {
                 let mut status = no_connection();

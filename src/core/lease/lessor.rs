@@ -50,12 +50,13 @@ pub enum Renewal {
     Renewed { ttl: i64 },
     /// The raft log holds a checkpoint of this lease, or is about to, which would make a new leader
     /// expire it early. The caller must propose a checkpoint with no remaining time, and renew
-    /// again once [`Lessor::checkpointed`] has been called for it.
+    /// again once [`Lessor::checkpointed`] has been called for it. Until then the lease does not
+    /// expire, unless the caller gives up with [`Lessor::abandon_withdrawal`].
     Checkpointed,
     /// The lease has expired but is not revoked yet. The caller waits for [`Lessor::revoked`] and
-    /// then answers with TTL 0, unless leadership is lost first (`NotPrimary`).
+    /// then treats it as `Unknown`, unless leadership is lost first (`NotPrimary`).
     Expired,
-    /// There is no such lease: the answer is TTL 0.
+    /// This member knows no such lease. Only a read index shows whether a successor has granted it.
     Unknown,
     /// This member is not the leader. The caller has to forward the request to the leader.
     NotPrimary,
@@ -116,6 +117,8 @@ struct LeaseTimers {
     overlap_ends: Uptime,
     /// The arrival of the newest keep-alive that waits for a confirmation: see [`Lessor::hold`].
     held_since: Option<Uptime>,
+    /// Whether a keep-alive waits for the withdrawal of a checkpoint, which holds the lease too.
+    awaits_withdrawal: bool,
     expiry: Uptime,
     /// When the lease's timer fires. This is never later than `expiry`, except while a revoke is in
     /// flight or the lease is held, when it is the time to retry.
@@ -133,14 +136,19 @@ impl LeaseTimers {
             is_unsure: false,
             overlap_ends: Uptime(0),
             held_since: None,
+            awaits_withdrawal: false,
             expiry: never,
             alarm: never,
             checkpoint: None,
         }
     }
 
+    fn is_held(self) -> bool {
+        self.held_since.is_some() || self.awaits_withdrawal
+    }
+
     fn has_expired(self, now: Uptime) -> bool {
-        self.expiry <= now && self.held_since.is_none()
+        self.expiry <= now && !self.is_held()
     }
 
     /// Seconds that a new leader lets the lease run.
@@ -234,7 +242,8 @@ impl Lessor {
         if lease.has_expired(now) {
             return Renewal::Expired;
         }
-        if lease.remaining > 0 || lease.noted || lease.is_unsure {
+        lease.awaits_withdrawal = lease.remaining > 0 || lease.noted || lease.is_unsure;
+        if lease.awaits_withdrawal {
             lease.checkpoint = WITHDRAWN;
             return Renewal::Checkpointed;
         }
@@ -266,6 +275,13 @@ impl Lessor {
         }
     }
 
+    /// Lets a lease expire again, because no keep-alive waits for its withdrawal any more.
+    pub fn abandon_withdrawal(&mut self, id: LeaseId) {
+        if let Some(lease) = self.leases.get_mut(&id) {
+            lease.awaits_withdrawal = false;
+        }
+    }
+
     /// Returns up to `limit` expired leases, oldest deadline first. A lease is returned again only
     /// if its revoke is not applied within the retry interval.
     pub fn expired(&mut self, now: Uptime, limit: usize) -> Vec<LeaseId> {
@@ -275,7 +291,7 @@ impl Lessor {
             && at <= now
         {
             self.alarms.pop();
-            let is_held = self.leases[&id].held_since.is_some();
+            let is_held = self.leases[&id].is_held();
             expired.extend((!is_held).then_some(id));
             let pause_ms = if is_held { EXPIRY_TICK_MS } else { self.options.retry_ms };
             self.set_alarm(id, now.plus_ms(pause_ms));
@@ -350,8 +366,8 @@ impl Lessor {
         self.leases.get(&id).map(|lease| lease.expiry)
     }
 
-    /// Returns the seconds that a lease has left, truncated towards zero. The result is negative if
-    /// the lease expired more than a second ago and is not revoked yet.
+    /// Returns the seconds that a lease has left, rounded down. An overdue lease has 0, because
+    /// clients take -1 for gone, and a waiting keep-alive or a new leader may still extend it.
     ///
     /// # Errors
     /// `NotPrimary`, `Unknown`.
@@ -360,8 +376,7 @@ impl Lessor {
             return Err(LessorError::NotPrimary);
         }
         let deadline = self.deadline(id).ok_or(LessorError::Unknown(id))?;
-        let (left, over) = (deadline.since_ms(now) / 1000, now.since_ms(deadline) / 1000);
-        Ok(i64::try_from(left).unwrap_or(i64::MAX) - i64::try_from(over).unwrap_or(i64::MAX))
+        Ok(i64::try_from(deadline.since_ms(now) / 1000).unwrap_or(i64::MAX))
     }
 
     /// Returns all leases, sorted by deadline on the leader and by ID on other members.
@@ -423,6 +438,7 @@ impl Lessor {
         // lost.
         lease.noted = false;
         lease.held_since = None;
+        lease.awaits_withdrawal = false;
         lease.expiry = plus_seconds(now, lease.run_seconds()).plus_ms(extend_ms);
         let at = lease.expiry;
         self.set_alarm(id, at);

@@ -50,8 +50,13 @@ pub enum RecordError {
     Mismatch { key: LeaseId, value: LeaseId },
 }
 
+/// Counts the grants and checkpoints that a table has taken. Only this member knows it, and it is
+/// not stored.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
+pub struct TableVersion(u64);
+
 /// The state of a lease.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct Lease {
     /// Seconds granted.
     pub ttl: i64,
@@ -59,6 +64,8 @@ pub struct Lease {
     /// checkpoint since the last renewal.
     pub remaining: i64,
     keys: Keys,
+    /// The table's version after the lease's grant or last checkpoint.
+    changed: TableVersion,
 }
 
 impl Lease {
@@ -95,15 +102,6 @@ struct Keys {
     few: Vec<Bytes>,
     many: OrdSet<Bytes>,
 }
-
-/// Compares only the keys, because equal sets may have different representations.
-impl PartialEq for Keys {
-    fn eq(&self, other: &Self) -> bool {
-        self.iter().eq(other.iter())
-    }
-}
-
-impl Eq for Keys {}
 
 impl Keys {
     const FEW: usize = 16;
@@ -145,12 +143,29 @@ pub struct LeaseTable {
     attached: OrdMap<Bytes, LeaseId>,
     /// The length of all keys in `attached`.
     attached_bytes: u64,
+    version: TableVersion,
 }
 
 impl LeaseTable {
     /// An empty table that grants at least `ttl_min` seconds: see [`min_ttl`].
     pub fn new(ttl_min: i64) -> Self {
-        LeaseTable { ttl_min, leases: OrdMap::new(), attached: OrdMap::new(), attached_bytes: 0 }
+        let (leases, attached, version) = (OrdMap::new(), OrdMap::new(), TableVersion::default());
+        LeaseTable { ttl_min, leases, attached, attached_bytes: 0, version }
+    }
+
+    pub fn version(&self) -> TableVersion {
+        self.version
+    }
+
+    /// Whether the lease exists, and was granted or checkpointed after the table had `version`.
+    pub fn has_changed_since(&self, id: LeaseId, version: TableVersion) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.changed > version)
+    }
+
+    fn insert(&mut self, id: LeaseId, ttl: i64, remaining: i64) {
+        self.version.0 += 1;
+        let lease = Lease { ttl, remaining, keys: Keys::default(), changed: self.version };
+        self.leases.insert(id, Arc::new(lease));
     }
 
     /// Seconds that a lease is granted at least.
@@ -174,7 +189,7 @@ impl LeaseTable {
             return Err(LeaseError::Exists(id));
         }
         let ttl = ttl.max(self.ttl_min);
-        self.leases.insert(id, Arc::new(Lease { ttl, remaining: 0, keys: Keys::default() }));
+        self.insert(id, ttl, 0);
         Ok(ttl)
     }
 
@@ -304,9 +319,9 @@ impl LeaseTable {
     /// false if there is no such lease, which is not an error: it may have been revoked meanwhile.
     pub fn checkpoint(&mut self, id: LeaseId, remaining: i64) -> bool {
         let Some(lease) = self.leases.get_mut(&id) else { return false };
-        if lease.remaining != remaining {
-            Arc::make_mut(lease).remaining = remaining;
-        }
+        let lease = Arc::make_mut(lease);
+        self.version.0 += 1;
+        (lease.remaining, lease.changed) = (remaining, self.version);
         true
     }
 
@@ -336,12 +351,7 @@ impl LeaseTable {
         if record.id != id.0 {
             return Err(RecordError::Mismatch { key: id, value: LeaseId(record.id) });
         }
-        let lease = Lease {
-            ttl: record.ttl.max(self.ttl_min),
-            remaining: record.remaining_ttl,
-            keys: Keys::default(),
-        };
-        self.leases.insert(id, Arc::new(lease));
+        self.insert(id, record.ttl.max(self.ttl_min), record.remaining_ttl);
         Ok(id)
     }
 }

@@ -210,8 +210,7 @@ fn a_lease_runs_its_ttl_and_a_keep_alive_restarts_it() {
     assert_eq!(lessor.renew(id, at(19)), Renewal::Expired, "not a moment longer");
     assert_eq!(lessor.expired(at(19), 500), [id]);
     assert_eq!(lessor.expired(at(19), 500), [], "handed out once");
-    assert_eq!(lessor.remaining(id, Uptime(19_999)), Ok(0), "cut towards zero");
-    assert_eq!(lessor.remaining(id, at(21)), Ok(-2));
+    assert_eq!(lessor.remaining(id, at(20)), Ok(0), "-1 would mean that it is gone");
     assert_eq!(lessor.renew(id, at(20)), Renewal::Expired);
     assert_eq!(lessor.next_deadline(), Some(at(26)));
     assert_eq!(lessor.expired(at(26), 500), [id], "its revoke was lost");
@@ -377,6 +376,23 @@ fn a_renewal_withdraws_the_checkpoints_on_their_way() {
     assert_eq!(lessor.checkpoints_due(at(10), 1000), [(id, 99)]);
 }
 
+#[test]
+fn a_lease_does_not_expire_while_its_checkpoint_is_withdrawn() {
+    let mut lessor = leader(LessorOptions::default());
+    let (renewed, given_up) = (LeaseId(1), LeaseId(2));
+    for id in [renewed, given_up] {
+        lessor.granted(id, 100, 10, at(0));
+        assert_eq!(lessor.renew(id, at(9)), Renewal::Checkpointed);
+    }
+    assert_eq!(lessor.expired(at(11), 500), []);
+    lessor.checkpointed(renewed, 0, at(12));
+    assert_eq!(lessor.renew(renewed, at(12)), Renewal::Renewed { ttl: 100 });
+    lessor.abandon_withdrawal(given_up);
+    assert_eq!(lessor.expired(at(13), 500), [given_up]);
+    lessor.revoked(given_up);
+    assert_eq!(lessor.expired(at(112), 500), [renewed]);
+}
+
 /// A leader may be replaced before its checkpoint is committed. The next leader then renews the
 /// lease without proposing an entry.
 #[test]
@@ -539,6 +555,7 @@ fn deadlines_and_checkpoints_agree_with_a_simple_twin() {
                     assert_eq!(lessor.renew(id, Uptime(now)), expect, "{what}");
                     if expect == Renewal::Checkpointed {
                         lessor.checkpointed(id, 0, Uptime(now));
+                        lessor.abandon_withdrawal(id);
                     }
                 }
                 72..82 => {
@@ -587,7 +604,7 @@ fn deadlines_and_checkpoints_agree_with_a_simple_twin() {
                     }
                 }
             }
-            let expect = twin.leases.get(&id).map(|l| (l.expiry as i64 - now as i64) / 1000);
+            let expect = twin.leases.get(&id).map(|l| l.expiry.saturating_sub(now) as i64 / 1000);
             if led {
                 assert_eq!(lessor.remaining(id, Uptime(now)).ok(), expect, "{what}");
             }

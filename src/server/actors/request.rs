@@ -38,6 +38,9 @@ pub enum RequestError {
     OverQuota,
     #[error("a leader transfer is in progress")]
     Transferring,
+    /// Only for `LeaderProposals`.
+    #[error("the lease has changed since the leader decided on this request")]
+    Outdated,
     #[error("no leader is known")]
     NoLeader,
     #[error("request took longer than the request timeout")]

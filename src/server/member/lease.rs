@@ -1,4 +1,7 @@
 //! Keep-alives and TTL queries. Only the leader tracks expiry, so a follower forwards them.
+//!
+//! A client ends its session when it hears that its lease is gone. A leader that does not find a
+//! lease may have been replaced by one that has granted it, so that answer needs a read index.
 
 use std::sync::Arc;
 
@@ -23,7 +26,7 @@ use crate::status;
 pub(super) const WAITING_RENEWALS_MAX: usize = 16_384;
 
 /// This member does not track lease expiry: it is not the leader, or has not applied the first
-/// entry of its term.
+/// entry of its term or the grant of the lease.
 #[derive(Clone, Copy, Debug)]
 pub struct NotPrimary;
 
@@ -90,12 +93,26 @@ impl Member {
                 }
             } else {
                 let forwarded = self.leader.renew(id, deadline);
-                if let Some(ttl) = self.unless_isolated(forwarded).await? {
+                if let Some(ttl) = self.unless_isolated(forwarded).await?
+                    && (ttl > 0 || self.agrees_that_gone(id).await?)
+                {
                     return Ok(ttl);
                 }
             }
             pause_before_retry(deadline).await?;
         }
+    }
+
+    /// Whether a lease is gone, by a read index that begins now.
+    async fn is_gone(self: &Arc<Self>, id: LeaseId) -> Result<bool, RequestError> {
+        // Boxed, so that this rare branch does not enlarge the future of every keep-alive.
+        Box::pin(self.read_index()).await?;
+        Ok(!self.published().leases.contains(id))
+    }
+
+    /// Whether a lease is gone, given that the leader has said so. etcd takes no read index first.
+    async fn agrees_that_gone(self: &Arc<Self>, id: LeaseId) -> Result<bool, RequestError> {
+        Ok(!self.needs_etcd_compat() || self.is_gone(id).await?)
     }
 
     /// Waits for the leader's response. A refusable call fails early if this member is cut off from
@@ -113,7 +130,10 @@ impl Member {
         }
         let (reply, renewed) = oneshot::channel();
         self.transports.send(Renew(id, reply));
-        renewed.await.map_err(|_| RequestError::Stopped)
+        match renewed.await.map_err(|_| RequestError::Stopped)? {
+            RenewResult::Gone if !self.is_gone(id).await? => Ok(RenewResult::NotPrimary),
+            renewed => Ok(renewed),
+        }
     }
 
     /// Returns a lease's remaining TTL, locally or from the leader, without a response header.
@@ -131,8 +151,18 @@ impl Member {
                 }
             } else {
                 let forwarded = self.leader.time_to_live(request, deadline);
-                if let Some(left) = self.unless_isolated(forwarded).await? {
-                    return Ok(left);
+                match self.unless_isolated(forwarded).await? {
+                    // etcd counts on below 0 until the revoke, but clients take -1 for gone.
+                    Some(Some(left)) => {
+                        return Ok(Some(pb::LeaseTimeToLiveResponse {
+                            ttl: left.ttl.max(0),
+                            ..left
+                        }));
+                    }
+                    Some(None) if self.agrees_that_gone(LeaseId(request.id)).await? => {
+                        return Ok(None);
+                    }
+                    _ => {}
                 }
             }
             pause_before_retry(deadline).await?;
@@ -141,21 +171,21 @@ impl Member {
 
     /// Returns a lease's remaining TTL from the local lessor, and its keys if requested.
     pub async fn time_to_live_here(
-        &self,
+        self: &Arc<Self>,
         request: pb::LeaseTimeToLiveRequest,
     ) -> Result<Result<Option<pb::LeaseTimeToLiveResponse>, NotPrimary>, RequestError> {
         let id = LeaseId(request.id);
         failpoint!("beforeLookupWhenLeaseTimeToLive");
         let left = self.actors.leases.send(GetTimeToLive(id)).await;
-        let ttl = match left.map_err(|_| RequestError::Stopped)? {
-            Ok(left) => left,
-            Err(LessorError::Unknown(_)) => return Ok(Ok(None)),
-            Err(LessorError::NotPrimary) => return Ok(Err(NotPrimary)),
-        };
-        let now = self.now();
+        let (left, now) = (left.map_err(|_| RequestError::Stopped)?, self.now());
         // The lease may have been revoked in the meantime.
-        let Some(granted_ttl) = now.leases.get(id).map(|lease| lease.ttl) else {
-            return Ok(Ok(None));
+        let (ttl, granted_ttl) = match (left, now.leases.get(id).map(|lease| lease.ttl)) {
+            (Ok(ttl), Some(granted_ttl)) => (ttl, granted_ttl),
+            (Err(LessorError::NotPrimary), _) => return Ok(Err(NotPrimary)),
+            (Err(LessorError::Unknown(_)), _) | (_, None) => {
+                drop(now);
+                return Ok(if self.is_gone(id).await? { Ok(None) } else { Err(NotPrimary) });
+            }
         };
         let mut keys = Vec::new();
         if request.keys {
@@ -184,8 +214,10 @@ impl Member {
         }
     }
 
-    /// Returns all leases, sorted by expiry.
-    pub async fn leases(&self) -> Result<Vec<LeaseId>, RequestError> {
+    /// Returns all leases, sorted by expiry. A lease that the list lacks is taken for gone, so it
+    /// needs a read index.
+    pub async fn leases(self: &Arc<Self>) -> Result<Vec<LeaseId>, RequestError> {
+        self.read_index().await?;
         self.actors.leases.send(ListLeases).await.map_err(|_| RequestError::Stopped)
     }
 }

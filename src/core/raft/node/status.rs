@@ -153,6 +153,16 @@ impl Node {
         held.then(|| log.term(index.0).ok().map(Term)).flatten()
     }
 
+    /// The data of all entries after `index`, including those that were only just proposed. `None`
+    /// if the raft log in memory no longer holds them all.
+    pub fn data_after(&self, index: Index) -> Option<impl Iterator<Item = &[u8]>> {
+        let unstable = self.raw.raft.raft_log.unstable();
+        let held = (index.0 + 1..unstable.offset).filter_map(|at| self.raw.store().entry_at(at));
+        let recent = unstable.entries.iter().filter(move |entry| entry.index > index.0);
+        let data = held.chain(recent).map(|entry| &entry.data[..]);
+        (index.0 + 1 >= self.first_index().0).then_some(data)
+    }
+
     /// The number of entries held in memory.
     pub fn log_len(&self) -> usize {
         self.raw.store().len() + self.raw.raft.raft_log.unstable_entries().len()

@@ -34,7 +34,7 @@ use quorate_core::auth::access::Caller;
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::lease::{
     CHECKPOINT_BATCH, EXPIRY_TICK_MS, LeaseTable, Lessor, LessorError, LessorOptions, Renewal,
-    RevokeWindow,
+    RevokeWindow, TableVersion,
 };
 use quorate_core::raft::failover::lease_extension_ms;
 use quorate_core::types::{LeaseId, Term};
@@ -81,11 +81,20 @@ pub struct LeaderChanged {
 #[rtype(result = "()")]
 pub struct Renewals(pub Vec<(LeaseId, Reply)>);
 
-/// Renews the leases that can be renewed without a raft proposal. Returns the TTL of each renewed
+/// Renews the leases that need not wait for a raft proposal. Returns the TTL of each renewed
 /// lease, and `None` for the others.
 #[derive(Message)]
 #[rtype(result = "Vec<Option<i64>>")]
 pub struct TryRenew(pub Vec<LeaseId>);
+
+/// The lease manager's message to itself, to look for expired leases. The applier sends each change
+/// before it publishes the table. So this follows all changes up to the version `seen`.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Decide {
+    seen: TableVersion,
+    is_tick: bool,
+}
 
 type Reply = oneshot::Sender<RenewResult>;
 
@@ -94,10 +103,10 @@ type Reply = oneshot::Sender<RenewResult>;
 pub enum RenewResult {
     /// The lease was renewed for this many seconds, its full TTL.
     Ttl(i64),
-    /// The lease does not exist. The client gets TTL 0.
+    /// The lessor has no such lease. Only `Member::renew_here` finds out whether it is gone.
     Gone,
     /// This member is not the leader, has not applied the first entry of its term, or gets no
-    /// confirmation from a quorum.
+    /// confirmation from a quorum. The caller has to ask again.
     NotPrimary,
 }
 
@@ -178,24 +187,26 @@ impl LeaseManager {
         self.ticking = true;
         ctx.run_later(Duration::from_millis(EXPIRY_TICK_MS), |this, ctx| {
             this.ticking = false;
-            this.tick(ctx);
+            this.decide_soon(true, ctx);
             this.schedule(ctx);
         });
     }
 
-    fn tick(&mut self, ctx: &mut Context<Self>) {
-        let now = self.shared.now();
-        self.revokes.tick(self.shared.needs_etcd_compat());
-        self.revoke_expired(ctx);
-        let due = self.lessor.checkpoints_due(now, CHECKPOINT_BATCH);
+    fn decide_soon(&self, is_tick: bool, ctx: &Context<Self>) {
+        let seen = self.shared.published.load().leases.version();
+        ctx.address().do_send(Decide { seen, is_tick });
+    }
+
+    fn propose_checkpoints(&mut self, seen: TableVersion) {
+        let due = self.lessor.checkpoints_due(self.shared.now(), CHECKPOINT_BATCH);
         if !due.is_empty() && !self.shared.exit.failed() {
             // Await the result only because raft drops a proposal that nobody waits for. A lost
             // checkpoint is repeated in the next interval.
-            task(self.checkpoint(due).map(drop));
+            task(self.checkpoint(seen, due).map(drop));
         }
     }
 
-    fn revoke_expired(&mut self, ctx: &mut Context<Self>) {
+    fn revoke_expired(&mut self, seen: TableVersion, ctx: &mut Context<Self>) {
         // A damaged member expires no leases: its TTLs may be wrong, and it no longer accepts
         // keep-alives.
         if self.shared.exit.failed() {
@@ -214,7 +225,7 @@ impl LeaseManager {
         };
         let (proposals, results): (Vec<_>, Vec<_>) = batch.leases.iter().map(revoke).unzip();
         // `do_send` is safe here, because `RevokeWindow` bounds the revokes in flight.
-        self.raft.do_send(LeaderProposals(self.term, proposals));
+        self.raft.do_send(LeaderProposals(self.term, seen, proposals));
         let asked = tokio::time::Instant::now();
         ctx.spawn(join_all(results).into_actor(self).map(move |applied, this, ctx| {
             for &ok in &applied {
@@ -222,12 +233,16 @@ impl LeaseManager {
                 this.metrics.lease_expired.increment(u64::from(ok));
             }
             this.revokes.finish(batch, applied.contains(&true));
-            this.revoke_expired(ctx);
+            this.decide_soon(false, ctx);
         }));
     }
 
     /// Proposes checkpoints. The future resolves to whether they were applied.
-    fn checkpoint(&self, due: Vec<(LeaseId, i64)>) -> impl Future<Output = bool> + use<> {
+    fn checkpoint(
+        &self,
+        seen: TableVersion,
+        due: Vec<(LeaseId, i64)>,
+    ) -> impl Future<Output = bool> + use<> {
         let checkpoints = due
             .into_iter()
             .map(|(id, remaining_ttl)| pb::LeaseCheckpoint { id: id.0, remaining_ttl })
@@ -236,22 +251,39 @@ impl LeaseManager {
         let (proposal, applied) = self.proposal(Caller::NOBODY, command, None);
         // `do_send` is safe here: there is at most one message per tick, plus one per lease with
         // parked keep-alives.
-        self.raft.do_send(LeaderProposals(self.term, vec![proposal]));
+        self.raft.do_send(LeaderProposals(self.term, seen, vec![proposal]));
         applied
     }
 
-    /// Proposes to clear the checkpoint of a lease whose keep-alives are parked. If the proposal
-    /// fails, the keep-alives are retried. Raft refuses proposals during a leadership transfer, and
-    /// this member stays the leader if the transfer fails.
-    fn clear_checkpoint(&self, id: LeaseId, ctx: &mut Context<Self>) {
-        let cleared = self.checkpoint(vec![(id, 0)]);
+    /// Parks a keep-alive until the lease's checkpoint is cleared through raft. Otherwise a new
+    /// leader would expire the lease early.
+    fn clear_checkpoint(&mut self, id: LeaseId, reply: Reply, ctx: &mut Context<Self>) {
+        failpoint!("beforeCheckpointInLeaseRenew");
+        let parked = self.parked.entry(id).or_default();
+        parked.push(reply);
+        if parked.len() > 1 {
+            return;
+        }
+        // No change outdates a withdrawal, so the version does not matter.
+        let cleared = self.checkpoint(TableVersion::default(), vec![(id, 0)]);
         ctx.spawn(cleared.into_actor(self).map(move |cleared, _, ctx| {
             if !cleared {
                 ctx.run_later(Duration::from_millis(EXPIRY_TICK_MS), move |this, ctx| {
-                    this.renew_parked(id, ctx);
+                    this.clear_checkpoint_again(id, ctx);
                 });
             }
         }));
+    }
+
+    /// Retries the keep-alives whose clients still wait. Raft refuses proposals during a leadership
+    /// transfer, and this member stays the leader if the transfer fails.
+    fn clear_checkpoint_again(&mut self, id: LeaseId, ctx: &mut Context<Self>) {
+        let Some(parked) = self.parked.get_mut(&id) else { return };
+        parked.retain(|reply| !reply.is_closed());
+        if parked.is_empty() {
+            self.lessor.abandon_withdrawal(id);
+        }
+        self.renew_parked(id, ctx);
     }
 
     /// Sends the waiting keep-alives to the next leader.
@@ -310,17 +342,7 @@ impl LeaseManager {
             Renewal::Expired => {
                 return self.parked.entry(id).or_default().push(reply);
             }
-            Renewal::Checkpointed => {
-                failpoint!("beforeCheckpointInLeaseRenew");
-                // Clear the checkpoint through raft first, or a new leader would expire the lease
-                // early.
-                let parked = self.parked.entry(id).or_default();
-                parked.push(reply);
-                if parked.len() == 1 {
-                    self.clear_checkpoint(id, ctx);
-                }
-                return;
-            }
+            Renewal::Checkpointed => return self.clear_checkpoint(id, reply, ctx),
         };
         answer(reply, renewed);
     }
@@ -328,6 +350,18 @@ impl LeaseManager {
 
 impl Actor for LeaseManager {
     type Context = Context<Self>;
+}
+
+impl Handler<Decide> for LeaseManager {
+    type Result = ();
+
+    fn handle(&mut self, Decide { seen, is_tick }: Decide, ctx: &mut Self::Context) {
+        if is_tick {
+            self.revokes.tick(self.shared.needs_etcd_compat());
+            self.propose_checkpoints(seen);
+        }
+        self.revoke_expired(seen, ctx);
+    }
 }
 
 impl Handler<LeaseChanges> for LeaseManager {
@@ -423,6 +457,11 @@ impl Handler<TryRenew> for LeaseManager {
         let is_covered = self.is_covered(now);
         let renew = |id| match self.lessor.renew(id, now) {
             Renewal::Renewed { ttl } => Some((id, ttl)),
+            Renewal::Checkpointed => {
+                // The follower asks again for this lease alone, and the lease has to last until then.
+                self.clear_checkpoint(id, oneshot::channel().0, ctx);
+                None
+            }
             _ => None,
         };
         let renewed: Vec<_> = ids.into_iter().map(renew).collect();

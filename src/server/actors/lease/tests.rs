@@ -98,6 +98,31 @@ fn a_keep_alive_does_not_depend_on_a_single_proposal() {
     });
 }
 
+/// A keep-alive holds its lease during the withdrawal, which here never succeeds.
+#[test]
+fn a_lease_expires_once_nobody_waits_for_its_withdrawal() {
+    actix::System::new().block_on(async {
+        let shared = Bench::new().shared;
+        shared.raft.term.store(1, Ordering::Release);
+        shared.set_leader(shared.member_id);
+        shared.confirm_for_ever();
+        let raft = Mailbox::<RaftActor>::new(1024);
+        let options = LessorOptions { retry_ms: 50, ..LessorOptions::default() };
+        let (id, ctx) = (LeaseId(1), &mut Context::new());
+        let mut manager = LeaseManager::new(shared.clone(), raft.addr(), options, TIMEOUT, false);
+        manager.lessor.granted(id, 2000, 1000, shared.now());
+        manager.handle(Promoted(Term(1)), ctx);
+        let (reply, renewed) = oneshot::channel();
+        manager.renew(id, reply, ctx);
+        let overdue = manager.lessor.deadline(id).unwrap();
+        manager.clear_checkpoint_again(id, ctx);
+        assert_eq!(manager.lessor.expired(overdue, 1), []);
+        drop(renewed);
+        manager.clear_checkpoint_again(id, ctx);
+        assert_eq!(manager.lessor.expired(overdue.plus_ms(EXPIRY_TICK_MS), 1), [id]);
+    });
+}
+
 /// Proposals that are truncated from the raft log never get a reply.
 #[test]
 fn revokes_that_are_never_answered_do_not_stop_expiry() {

@@ -4,6 +4,7 @@ use actix::prelude::*;
 use bytes::Bytes;
 use quorate_core::cluster::reconfig::ReconfigError;
 use quorate_core::command::{Command, LoggedCommand};
+use quorate_core::lease::TableVersion;
 use quorate_core::raft::failover::Announcement;
 use quorate_core::types::{Index, MemberId, Term};
 use quorate_proto::raftpb;
@@ -57,9 +58,10 @@ pub struct ChangeConf {
 
 /// Lease revokes and checkpoints, which only the leader of the term that decided them may propose.
 /// They are never held, forwarded or retried, because the leases may be renewed in the next term.
+/// The lessor had seen the lease table up to the given version.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub struct LeaderProposals(pub Term, pub Vec<Proposal>);
+pub struct LeaderProposals(pub Term, pub TableVersion, pub Vec<Proposal>);
 
 /// Replies once this member has applied up to its current commit index.
 #[derive(Message)]

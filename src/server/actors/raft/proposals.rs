@@ -7,6 +7,7 @@
 use std::collections::VecDeque;
 
 use actix::prelude::*;
+use quorate_core::lease::{TableVersion, Unseen};
 use quorate_core::raft::ProposeError;
 use quorate_core::raft::failover::Attempt;
 use quorate_proto::raftpb;
@@ -202,6 +203,19 @@ impl RaftActor {
         }
     }
 
+    /// Fails the lessor's proposals that earlier entries have outdated. The others have to be
+    /// proposed before any further entry.
+    fn refuse_outdated(&self, seen: TableVersion, proposals: &mut Vec<Proposal>) {
+        let published = self.deps.shared.published.load();
+        let unapplied = self.node.data_after(published.applied);
+        let unseen = unapplied.map(|entries| Unseen::new(seen, &published.leases, entries));
+        let is_outdated =
+            |it: &mut Proposal| unseen.as_ref().is_none_or(|all| all.outdates(&it.data));
+        for outdated in proposals.extract_if(.., is_outdated) {
+            outdated.reply.answer(Err(RequestError::Outdated));
+        }
+    }
+
     /// Proposes queued conf changes, until one has to wait for a leader or for an earlier change.
     pub(super) fn propose_changes(&mut self) {
         if self.node.is_fenced() {
@@ -261,12 +275,13 @@ impl Handler<LeaderProposals> for RaftActor {
     type Result = ();
 
     fn handle(&mut self, decided: LeaderProposals, ctx: &mut Self::Context) {
-        let LeaderProposals(term, proposals) = decided;
+        let LeaderProposals(term, seen, mut proposals) = decided;
         if self.node.is_leader() && self.node.term() == term && !self.is_stopping {
             // Propose now: the next message in the mailbox may end this member's leadership.
             if !self.delay_for_backlog() {
                 self.propose_all();
             }
+            self.refuse_outdated(seen, &mut proposals);
             self.propose(proposals, Retry::Never);
             self.drive_soon(ctx);
         }

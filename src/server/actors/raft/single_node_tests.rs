@@ -148,7 +148,7 @@ fn a_revoke_of_an_earlier_term_is_not_proposed() {
             let (mut revoke, _revoked) = proposal(100 + entries);
             let command = Command::LeaseRevoke(pb::LeaseRevokeRequest { id: 5 });
             revoke.data = LoggedCommand::new(revoke.id, command).encode();
-            rig.raft.do_send(LeaderProposals(decided, vec![revoke]));
+            rig.raft.do_send(LeaderProposals(decided, <_>::default(), vec![revoke]));
             assert_eq!(last_index(&rig.raft).await, before + entries, "decided in term {decided}");
         }
     });
@@ -160,6 +160,33 @@ async fn lead_a_silent_member(rig: &mut Rig) {
     rig.applied().await;
     go_on_alone(rig).await;
     let_join(rig).await;
+}
+
+/// No entry commits here, so the lessor still knows the lease that the client has revoked.
+#[test]
+fn an_expiry_is_not_proposed_behind_a_grant_of_its_id() {
+    with_member(async |rig| {
+        lead_a_silent_member(rig).await;
+        let of = |id, command| {
+            let (proposal, result) = proposal(id);
+            (Proposal { data: LoggedCommand::new(id, command).encode(), ..proposal }, result)
+        };
+        let revoke = |id| Command::LeaseRevoke(pb::LeaseRevokeRequest { id });
+        let grant = |id| Command::LeaseGrant(pb::LeaseGrantRequest { id, ttl: 60 });
+        let before = last_index(&rig.raft).await;
+        // The first grant is on its way to the WAL, and the second may still be queued.
+        let ((logged, _logged), (queued, _queued)) = (of(200, grant(7)), of(201, grant(8)));
+        rig.raft.do_send(Requests { proposals: vec![logged], reads: Vec::new() });
+        last_index(&rig.raft).await;
+        rig.raft.do_send(Requests { proposals: vec![queued], reads: Vec::new() });
+        let (expiries, mut results): (Vec<_>, Vec<_>) =
+            [7, 8, 9].into_iter().map(|id| of(id as u64, revoke(id))).unzip();
+        rig.raft.do_send(LeaderProposals(rig.shared.term(), <_>::default(), expiries));
+        assert_eq!(last_index(&rig.raft).await, before + 3, "two grants and the expiry of 9");
+        for result in results.drain(..2) {
+            assert!(matches!(result.await, Ok(Err(RequestError::Outdated))));
+        }
+    });
 }
 
 async fn last_index(raft: &Addr<RaftActor>) -> u64 {
@@ -359,7 +386,7 @@ fn what_waits_is_proposed_with_a_revoke_and_before_a_transfer() {
         pass_on(&raft);
         assert_eq!(last_index(&raft).await, before + 1);
         let (revoke, _revoked) = proposal(102);
-        raft.do_send(LeaderProposals(rig.shared.term(), vec![revoke]));
+        raft.do_send(LeaderProposals(rig.shared.term(), <_>::default(), vec![revoke]));
         assert_eq!(last_index(&raft).await, before + 4, "left behind by a revoke");
         let _third = put(&raft, 103);
         pass_on(&raft);
@@ -541,7 +568,7 @@ fn a_leader_with_a_backlog_delays_proposals_until_it_is_applied() {
         }
         let _second = propose_empty(201);
         // `LeaderProposals` must not flush the delayed client writes.
-        rig.raft.do_send(LeaderProposals(rig.shared.term(), Vec::new()));
+        rig.raft.do_send(LeaderProposals(rig.shared.term(), <_>::default(), Vec::new()));
         assert_eq!(last_index(&rig.raft).await, index);
 
         let (r#type, term) = (quorate_core::raft::MSG_APP_RESP, view.term.load(Ordering::Acquire));

@@ -162,7 +162,7 @@ fn what_only_a_leader_may_propose_is_not_handed_on() {
         let mut rig = follower(dir.path()).await;
         let (revoke, refused) = proposal(100);
         let (put, _answer) = proposal(101);
-        rig.raft.do_send(LeaderProposals(rig.shared.term(), vec![revoke]));
+        rig.raft.do_send(LeaderProposals(rig.shared.term(), <_>::default(), vec![revoke]));
         rig.raft.do_send(Requests { proposals: vec![put], reads: Vec::new() });
         let entries = handed_on(&mut rig).await;
         assert_eq!(entries.iter().map(|e| &e.data[..]).collect::<Vec<_>>(), [b"101"]);

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use axum::middleware;
+use futures_util::future::LocalBoxFuture;
 use http_body_util::Full;
 use launcher::TIMEOUT;
 use prost::Message as _;
@@ -21,6 +22,7 @@ use super::*;
 use crate::access::tests::test_access;
 use crate::actors::lease::{LeaseManager, Promoted};
 use crate::actors::raft::RaftActor;
+use crate::actors::request::ReadWaiter;
 use crate::actors::transport::tests::FakeRaft;
 use crate::api::listener::{self, BoundSocket, ListenerServices, Workers, accept};
 use crate::member::tests::{Silent, silent_beside};
@@ -76,6 +78,8 @@ fn lead_with(
     shared.set_leader(shared.member_id);
     shared.raft.term.store(1, Ordering::Release);
     shared.confirm_for_ever();
+    // A sole voter takes its read index without raft, which does not run here.
+    shared.raft.decides_alone.store(true, Ordering::Release);
     let manager = leases.addr();
     leases.start_in(&Arbiter::current(), move || {
         let options = LessorOptions::default();
@@ -103,14 +107,15 @@ fn lead_with(
     let accepting =
         accept(bound, served, Security::Clear, workers.clone(), options, stop.subscribe());
     actix::spawn(async move { accepting.await.expect("a listener on the loopback accepts") });
-    Serving { workers, _stop: stop, _raft: (raft, requests) }
+    Serving { workers, requests, _stop: stop, _raft: raft }
 }
 
 /// A leader that serves.
 struct Serving {
     workers: Workers,
+    requests: FakeRaft,
     _stop: watch::Sender<bool>,
-    _raft: (Mailbox<RaftActor>, FakeRaft),
+    _raft: Mailbox<RaftActor>,
 }
 
 fn asks(id: i64, keys: bool) -> pb::LeaseTimeToLiveRequest {
@@ -138,6 +143,93 @@ fn a_follower_asks_the_leader_over_one_connection() {
         assert_eq!(left.keys, [""; 0]);
         assert_eq!(follower.time_to_live(asks(8, false)).await.unwrap(), None);
         assert_eq!(leader.workers.connections(), 1);
+    });
+}
+
+/// Returns the next request for a read index.
+async fn asked_read(requests: &FakeRaft) -> ReadWaiter {
+    let asked = async {
+        loop {
+            match requests.take_read().await {
+                Some(read) => break read,
+                None => tokio::time::sleep(Duration::from_millis(1)).await,
+            }
+        }
+    };
+    tokio::time::timeout(TIMEOUT, asked).await.expect("a read index is asked for")
+}
+
+/// Whether `member` calls lease 8 gone, in each of the calls that can say so.
+fn ways_to_ask(member: &Arc<Member>) -> [LocalBoxFuture<'static, bool>; 3] {
+    let [first, second, third] = [(); 3].map(|()| member.clone());
+    [
+        Box::pin(async move { first.keep_alive(LeaseId(8)).await.unwrap() == 0 }),
+        Box::pin(async move { second.time_to_live(asks(8, false)).await.unwrap().is_none() }),
+        Box::pin(async move { !third.leases().await.unwrap().contains(&LeaseId(8)) }),
+    ]
+}
+
+/// Checks that `call` says that the lease is gone, but only after a read index from `requests`.
+async fn says_gone_after_a_read(call: LocalBoxFuture<'static, bool>, requests: &FakeRaft) {
+    let mut call = actix::spawn(call);
+    let read = tokio::select! {
+        answer = &mut call => panic!("{answer:?} without a read index"),
+        read = asked_read(requests) => read,
+    };
+    assert!(!call.is_finished(), "answered before the read index");
+    read.send(()).unwrap();
+    assert!(call.await.unwrap());
+}
+
+/// The leader's confirmation is recent enough for renewals, which need no round.
+#[test]
+fn a_leader_calls_a_lease_gone_only_after_a_read_index() {
+    actix::System::new().block_on(async {
+        let (listener, url) = port();
+        let urls = [url.as_str(), "http://127.0.0.1:1"];
+        let silent = member(1, &urls, TIMEOUT);
+        let local = silent.member.clone();
+        let leader = lead(silent, listener);
+        local.shared().raft.decides_alone.store(false, Ordering::Release);
+        let follower = member(2, &urls, TIMEOUT).member;
+        follower.shared().set_leader(MemberId(1));
+        for member in [&local, &follower] {
+            assert_eq!(member.keep_alive(LEASE).await.unwrap(), 60);
+            assert!(member.time_to_live(asks(7, false)).await.unwrap().is_some());
+        }
+        assert!(leader.requests.take_read().await.is_none());
+        let forwarded = ways_to_ask(&follower).into_iter().take(2);
+        for call in ways_to_ask(&local).into_iter().chain(forwarded) {
+            says_gone_after_a_read(call, &leader.requests).await;
+        }
+    });
+}
+
+/// The leader stands in for a replaced etcd: it lacks lease 8, which its successor has granted.
+#[test]
+fn a_follower_does_not_take_the_word_of_etcd_that_a_lease_is_gone() {
+    actix::System::new().block_on(async {
+        let (listener, url) = port();
+        let urls = [url.as_str(), "http://127.0.0.1:1"];
+        let _leader = lead(member(1, &urls, TIMEOUT), listener);
+        let Silent { member: follower, requests, .. } = member(2, &urls, TIMEOUT);
+        let shared = follower.shared();
+        shared.set_leader(MemberId(1));
+        shared.reachable.heard_server(MemberId(1), true);
+        for call in ways_to_ask(&follower).into_iter().take(2) {
+            says_gone_after_a_read(call, &requests).await;
+        }
+        let mut state = (*follower.now()).clone();
+        state.leases.grant(LeaseId(8), 60).unwrap();
+        shared.published.store(Arc::new(state));
+        let [renewal, ..] = ways_to_ask(&follower);
+        let mut call = actix::spawn(renewal);
+        for _ in 0..2 {
+            tokio::select! {
+                said = &mut call => panic!("{said:?} about a lease that exists"),
+                read = asked_read(&requests) => read.send(()).unwrap(),
+            }
+        }
     });
 }
 
