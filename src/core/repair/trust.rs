@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use super::Finding;
-use super::bump::ADVISED_AMOUNT;
 use super::lineage::{Claim, Lineage, RestoreId};
 use super::progress::{Position, Report};
 use crate::cluster::membership::{MemberRecord, Membership};
@@ -75,6 +74,8 @@ pub enum Founding {
 pub struct Founder<'a> {
     pub founding: Option<Founding>,
     pub members: &'a Membership,
+    /// Whether the member has not voted yet, so that it has never served.
+    pub is_quarantined: bool,
 }
 
 impl Founder<'_> {
@@ -86,9 +87,13 @@ impl Founder<'_> {
             && self.members.members().count() + self.members.removed().count() == 1
     }
 
-    /// Whether `list`, the member list of `peer`, shows that this member has run in that cluster
-    /// before. `is_own` recognises this member's record by its peer URL. IDs are not compared,
-    /// because a founder computes new ones.
+    /// Whether `list`, the member list of `peer`, shows that this member belongs to that cluster.
+    /// `is_own` recognises this member's record by its peer URL. IDs are not compared, because a
+    /// founder computes new ones.
+    ///
+    /// A member can vote before it has published its client URLs, so no list shows that a voter has
+    /// never run. Only a learner without them may be a mistaken addition, for which a cluster that
+    /// serves is not stopped. In quarantine even that counts: the list may lag behind a promotion.
     pub fn is_contested_by(
         &self,
         peer: MemberId,
@@ -98,8 +103,9 @@ impl Founder<'_> {
         // The dialling peer may give this member's own URL, in which case `list` is this member's
         // own list.
         let lists_peer = list.iter().any(|member| member.id == peer.0 && !is_own(member));
-        let has_run = |member: &MemberRecord| is_own(member) && !member.client_urls.is_empty();
-        self.may_be_contested() && lists_peer && list.iter().any(has_run)
+        let may_have_run = |it: &MemberRecord| !it.is_learner || !it.client_urls.is_empty();
+        let claims = |it: &MemberRecord| is_own(it) && (self.is_quarantined || may_have_run(it));
+        self.may_be_contested() && lists_peer && list.iter().any(claims)
     }
 }
 
@@ -142,8 +148,7 @@ pub enum Distrust {
     )]
     Reverted,
     #[error(
-        "the two members disagree about a rollback; start the other members. If that does not help, stop all, compare all copies anew with `quorate utl accept-rollback DIR`, and name the newest on each member with --from and --force-new-cluster-bump-amount={amount}, which gives up the writes that it lacks",
-        amount = ADVISED_AMOUNT
+        "the two members disagree about a rollback; start the other members. If that does not help, stop all, compare all copies anew with `quorate utl accept-rollback DIR`, and name the newest on each member with --from, which gives up the writes that it lacks"
     )]
     OtherRollback,
     #[error(
@@ -312,6 +317,7 @@ mod tests {
             client_urls: vec![host.to_owned(); usize::from(has_run)],
             ..MemberRecord::default()
         };
+        let is_own = |it: &MemberRecord| it.peer_urls == ["own"];
         let alone = Some(Founding::Alone);
         let own = (1, "own", true);
         let peer = (2, "peer", true);
@@ -321,8 +327,9 @@ mod tests {
         let cases: [(_, Listed, &[u64], Listed, _); 9] = [
             (alone, &[own], &[], &[own, peer], true),
             (alone, &[own], &[], &[(7, "own", true), peer], true),
-            // The founder was only just added to that cluster, or only its ID matches.
-            (alone, &[own], &[], &[(7, "own", false), peer], false),
+            // A voter may have voted without publishing itself.
+            (alone, &[own], &[], &[(7, "own", false), peer], true),
+            // Only the founder's ID matches.
             (alone, &[own], &[], &[(1, "other", true), peer], false),
             // The list does not come from the member that dialled.
             (alone, &[own], &[], &[own], false),
@@ -336,9 +343,22 @@ mod tests {
             let mut members = Membership::new(ClusterId(9), MemberId(1), 1);
             members.restore(listed.iter().map(record), removed.iter().copied().map(MemberId));
             let list: Vec<_> = list.iter().map(record).collect();
-            let founder = Founder { founding, members: &members };
-            let found = founder.is_contested_by(MemberId(2), &list, |it| it.peer_urls == ["own"]);
-            assert_eq!(found, is_contested, "case {nth}");
+            for is_quarantined in [false, true] {
+                let founder = Founder { founding, members: &members, is_quarantined };
+                let found = founder.is_contested_by(MemberId(2), &list, is_own);
+                assert_eq!(found, is_contested, "case {nth}");
+            }
+        }
+
+        let mut members = Membership::new(ClusterId(9), MemberId(1), 1);
+        members.restore([record(&own)], []);
+        for (has_run, is_quarantined, is_contested) in
+            [(true, false, true), (false, true, true), (false, false, false)]
+        {
+            let learner = MemberRecord { is_learner: true, ..record(&(7, "own", has_run)) };
+            let founder = Founder { founding: alone, members: &members, is_quarantined };
+            let found = founder.is_contested_by(MemberId(2), &[learner, record(&peer)], is_own);
+            assert_eq!(found, is_contested, "a learner: {has_run}, {is_quarantined}");
         }
     }
 

@@ -45,7 +45,7 @@ pub fn check_founder(
                 };
             }
             if let Some(lone) = &lone
-                && lone.examine_last_dial().await
+                && lone.examine_last_dial(true).await
             {
                 return;
             }

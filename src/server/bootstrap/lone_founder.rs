@@ -81,22 +81,22 @@ impl LoneFounder {
     /// Examines each dial, until the member is stopped or its cluster gains a second member.
     pub async fn run(self) {
         let mut dials = self.net.last_dial.subscribe();
-        while !self.examine_last_dial().await {
+        while !self.examine_last_dial(false).await {
             sleep(PAUSE).await;
-            if dials.changed().await.is_err() || !self.judge(|it| it.may_be_contested()) {
+            if dials.changed().await.is_err() || !self.judge(false, |it| it.may_be_contested()) {
                 return;
             }
         }
     }
 
-    fn judge(&self, rule: impl FnOnce(Founder<'_>) -> bool) -> bool {
+    fn judge(&self, is_quarantined: bool, rule: impl FnOnce(Founder<'_>) -> bool) -> bool {
         let members = &self.shared.published.load().members;
-        rule(Founder { founding: Some(Founding::Alone), members })
+        rule(Founder { founding: Some(Founding::Alone), members, is_quarantined })
     }
 
     /// Fetches the member list of the peer that dialled last, and stops this member if that list
     /// claims it. Returns whether the member was stopped.
-    pub async fn examine_last_dial(&self) -> bool {
+    pub async fn examine_last_dial(&self, is_quarantined: bool) -> bool {
         let Some(dial) = self.net.last_dial.borrow().clone() else { return false };
         let Ok(cluster) = cluster_info::cluster(&self.net.dialer, &dial.urls, false).await else {
             return false;
@@ -106,7 +106,8 @@ impl LoneFounder {
         let own_urls = &self.config.cluster.advertise_peer_urls;
         let is_own =
             |member: &MemberRecord| find_own(std::slice::from_ref(member), own_urls).is_some();
-        let is_contested = self.judge(|it| it.is_contested_by(dial.from, &cluster.members, is_own));
+        let is_contested = self
+            .judge(is_quarantined, |it| it.is_contested_by(dial.from, &cluster.members, is_own));
         if is_contested {
             tracing::warn!(
                 "remote-peer-id" = %dial.from,

@@ -3,7 +3,8 @@
 //! dials it. The product does this in `src/server/bootstrap/lone_founder.rs`.
 //!
 //! While no peer reaches it, it cannot know, and serves a second cluster. So it promises only to
-//! stop for good once one has, and to keep what it has acknowledged.
+//! stop for good once one has, and to keep what it has acknowledged. The peer's list need not show
+//! that the member has run: it may have been wiped before it published its client URLs.
 
 use quorate_core::cluster::membership::{MemberRecord, Membership};
 use quorate_core::repair::trust::{Founder, Founding};
@@ -14,7 +15,7 @@ use super::state::require;
 
 pub const STOPS_FOR_GOOD: &str = "a founder that its cluster has claimed does not serve";
 pub const KEEPS_WRITES: &str = "no write is overwritten";
-pub const SERVES_ALONE: &str = "a member of no other cluster is not stopped";
+pub const SERVES_ALONE: &str = "the addition of a learner stops no cluster that serves";
 pub const FOUNDS_NOTHING: &str = "no cluster is founded against the flag";
 
 const OWN: MemberId = MemberId(1);
@@ -31,8 +32,26 @@ pub enum Rule {
     VerdictIsDurable,
     /// `--allow-new-cluster=false` prevents the founding.
     FlagIsObeyed,
-    /// Only a list in which the founder has run stops it.
-    MustHaveRun,
+    /// A list that has the founder only as a learner without client URLs does not stop it once it
+    /// serves.
+    NewLearnerIsSpared,
+    /// A list that has the founder as a voter stops it, also without client URLs.
+    VoterMayHaveRun,
+    /// Any list that has the founder stops it while it is in quarantine.
+    QuarantineIsStrict,
+}
+
+/// What the member has been in the peer's cluster.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
+enum Past {
+    /// Nothing: that cluster has only added its URL, as a learner.
+    Stranger,
+    /// A voter that has not published its client URLs. The peer has yet to apply its promotion.
+    JustPromoted,
+    /// A voter that has not published its client URLs.
+    Voter,
+    /// A member that has published them.
+    Published,
 }
 
 /// The model, with at most one rule off. It needs no bounds.
@@ -61,9 +80,7 @@ enum Process {
 
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Debug)]
 pub struct State {
-    /// Whether the member has run in the peer's cluster. If not, that cluster has only added its
-    /// URL.
-    has_run_there: bool,
+    past: Past,
     allows_new_cluster: bool,
     directory: Directory,
     process: Process,
@@ -72,6 +89,20 @@ pub struct State {
     has_writes: bool,
     /// Whether the member has had the chance to learn where it belongs. No decision reads it.
     could_know: bool,
+    /// Whether the founder was stopped after its quarantine. No decision reads it.
+    was_interrupted: bool,
+}
+
+impl State {
+    /// Whether the founder has to stop if it examines a dial now. Once it serves, a peer that lags
+    /// behind its promotion cannot tell it.
+    fn is_told(&self) -> bool {
+        match self.past {
+            Past::Stranger => false,
+            Past::JustPromoted => self.process == Process::Quarantined,
+            Past::Voter | Past::Published => true,
+        }
+    }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -83,6 +114,7 @@ pub enum Step {
     EndQuarantine,
     Write,
     Repair,
+    PeerAppliesPromotion,
 }
 
 impl LoneFounder {
@@ -110,7 +142,7 @@ impl LoneFounder {
     /// A member that may found nothing takes the dialler for a peer, and is repaired from it.
     fn dial(state: &mut State) -> Option<()> {
         match (state.directory, state.process) {
-            (Directory::Empty, _) if state.has_run_there && !state.allows_new_cluster => {
+            (Directory::Empty, _) if state.past != Past::Stranger && !state.allows_new_cluster => {
                 state.directory = Directory::Marked;
             }
             (_, Process::Down) => return None,
@@ -123,14 +155,15 @@ impl LoneFounder {
     fn examine_dial(&self, state: &mut State) -> Option<()> {
         require(state.has_dial)?;
         state.has_dial = false;
-        state.could_know |= state.has_run_there;
-        if is_contested(state.has_run_there || !self.follows(Rule::MustHaveRun)) {
+        state.could_know |= state.is_told();
+        if self.is_contested(state) {
             self.stop(state);
         }
         Some(())
     }
 
     fn stop(&self, state: &mut State) {
+        state.was_interrupted |= state.process == Process::Serving;
         state.process = Process::Down;
         if !state.has_writes || !self.follows(Rule::WritesAreKept) {
             state.directory = Directory::Marked;
@@ -142,10 +175,12 @@ impl LoneFounder {
 
     fn end_quarantine(&self, state: &mut State) -> Option<()> {
         require(state.process == Process::Quarantined)?;
-        state.could_know |= state.has_dial && state.has_run_there;
-        state.process = Process::Serving;
+        state.could_know |= state.has_dial && state.is_told();
         if state.has_dial && self.follows(Rule::AsksBeforeItServes) {
             self.examine_dial(state)?;
+        }
+        if state.process == Process::Quarantined {
+            state.process = Process::Serving;
         }
         Some(())
     }
@@ -161,21 +196,36 @@ impl LoneFounder {
         state.directory = Directory::Repaired;
         Some(())
     }
-}
 
-/// The product's verdict on the list of the peer, which has the founder's URL under another ID.
-fn is_contested(has_run_there: bool) -> bool {
-    let record = |id: MemberId, url: &str, has_run: bool| MemberRecord {
-        id: id.0,
-        peer_urls: vec![url.to_owned()],
-        client_urls: vec![url.to_owned(); usize::from(has_run)],
-        ..MemberRecord::default()
-    };
-    let mut members = Membership::new(ClusterId(1), OWN, 1);
-    members.restore([record(OWN, "own", true)], []);
-    let list = [record(MemberId(7), "own", has_run_there), record(PEER, "peer", true)];
-    let founder = Founder { founding: Some(Founding::Alone), members: &members };
-    founder.is_contested_by(PEER, &list, |member| member.peer_urls == ["own"])
+    fn peer_applies_promotion(state: &mut State) -> Option<()> {
+        require(state.past == Past::JustPromoted)?;
+        state.past = Past::Voter;
+        Some(())
+    }
+
+    /// The product's verdict on the list of the peer, which has the founder's URL under another ID.
+    fn is_contested(&self, state: &State) -> bool {
+        let record = |id: MemberId, url: &str, has_published: bool| MemberRecord {
+            id: id.0,
+            peer_urls: vec![url.to_owned()],
+            client_urls: vec![url.to_owned(); usize::from(has_published)],
+            ..MemberRecord::default()
+        };
+        let mut members = Membership::new(ClusterId(1), OWN, 1);
+        members.restore([record(OWN, "own", true)], []);
+        let is_learner = match state.past {
+            Past::Stranger | Past::JustPromoted => self.follows(Rule::NewLearnerIsSpared),
+            Past::Voter => !self.follows(Rule::VoterMayHaveRun),
+            Past::Published => false,
+        };
+        let own = record(MemberId(7), "own", state.past == Past::Published);
+        let list = [MemberRecord { is_learner, ..own }, record(PEER, "peer", true)];
+        let is_quarantined =
+            state.process == Process::Quarantined && self.follows(Rule::QuarantineIsStrict);
+        let founder =
+            Founder { founding: Some(Founding::Alone), members: &members, is_quarantined };
+        founder.is_contested_by(PEER, &list, |member| member.peer_urls == ["own"])
+    }
 }
 
 impl Model for LoneFounder {
@@ -183,21 +233,24 @@ impl Model for LoneFounder {
     type Action = Step;
 
     fn init_states(&self) -> Vec<State> {
-        let state = |(has_run_there, allows_new_cluster)| State {
-            has_run_there,
+        let state = |past, allows_new_cluster| State {
+            past,
             allows_new_cluster,
             directory: Directory::Empty,
             process: Process::Down,
             has_dial: false,
             has_writes: false,
             could_know: false,
+            was_interrupted: false,
         };
-        [(true, true), (true, false), (false, true), (false, false)].map(state).into()
+        let pasts = [Past::Stranger, Past::JustPromoted, Past::Voter, Past::Published];
+        pasts.into_iter().flat_map(|past| [state(past, true), state(past, false)]).collect()
     }
 
     fn actions(&self, _: &State, steps: &mut Vec<Step>) {
         use Step::*;
         steps.extend([Start, Crash, Dial, ExamineDial, EndQuarantine, Write, Repair]);
+        steps.push(PeerAppliesPromotion);
     }
 
     fn next_state(&self, state: &State, step: Step) -> Option<State> {
@@ -210,6 +263,7 @@ impl Model for LoneFounder {
             Step::EndQuarantine => self.end_quarantine(&mut next),
             Step::Write => Self::write(&mut next),
             Step::Repair => Self::repair(&mut next),
+            Step::PeerAppliesPromotion => Self::peer_applies_promotion(&mut next),
         }?;
         Some(next)
     }
@@ -224,7 +278,7 @@ impl Model for LoneFounder {
                 !(it.has_writes && it.directory == Repaired)
             }),
             Property::always(SERVES_ALONE, |_, it: &State| {
-                it.has_run_there || matches!(it.directory, Empty | Founded(Founding::Alone))
+                !(it.past == Past::Stranger && it.was_interrupted)
             }),
             Property::always(FOUNDS_NOTHING, |_, it: &State| {
                 it.allows_new_cluster || !matches!(it.directory, Founded(_))

@@ -256,7 +256,9 @@ fn each_rule_of_a_lone_founder_is_needed() {
         (WritesAreKept, lone_founder::KEEPS_WRITES),
         (VerdictIsDurable, lone_founder::STOPS_FOR_GOOD),
         (FlagIsObeyed, lone_founder::FOUNDS_NOTHING),
-        (MustHaveRun, lone_founder::SERVES_ALONE),
+        (NewLearnerIsSpared, lone_founder::SERVES_ALONE),
+        (VoterMayHaveRun, lone_founder::STOPS_FOR_GOOD),
+        (QuarantineIsStrict, lone_founder::STOPS_FOR_GOOD),
     ] {
         fails(&format!("without {rule:?}"), LoneFounder { rule_off: Some(rule) }, broken);
     }

@@ -13,6 +13,7 @@ use tokio::time::sleep;
 use super::lives::{mend, pause};
 use super::{Layout, Operator};
 use crate::machine::{Machine, Standing};
+use crate::members;
 use crate::report::{Report, Violation};
 
 /// A part of the error of a founder that keeps its data.
@@ -40,6 +41,16 @@ impl Operator {
         let name = machine.name.clone();
         machine.config.cluster.initial.retain(|listed, _| *listed == name);
         machine.config.cluster.state = ClusterState::New;
+    }
+
+    /// Has the peers list a stopped member under a new ID and without client URLs, as they do if it
+    /// was wiped before it published them. It still names only itself.
+    pub async fn list_unpublished(&self, at: usize, is_learner: bool) {
+        let name = self.machine(at).name.clone();
+        members::add(&self.world, at, &name, is_learner).await;
+        for other in self.world.running().into_iter().filter(|other| *other != at) {
+            self.put(other, 1).await;
+        }
     }
 
     /// The revision of the member, if it serves as a cluster of its own.
@@ -125,7 +136,7 @@ impl Operator {
 }
 
 /// The first member computes its old IDs, and the others new ones. Its peers are there or not, it
-/// writes or not, and it may restart before they return.
+/// writes or not, and it may restart before they return. They may list it without client URLs.
 pub(crate) fn life(seed: u64) -> Result<Report, Violation> {
     let mut random = Rng::with_seed(seed);
     super::run(seed, Layout::Grown { spares: 0 }, prepare, async move |operator: &Operator| {
@@ -133,6 +144,15 @@ pub(crate) fn life(seed: u64) -> Result<Report, Violation> {
         let repairs = random.bool();
         let may_found = random.u32(0..4) > 0;
         operator.lose_directory_and_peers(at).await;
+        let is_unpublished = may_found && random.u32(0..4) == 0;
+        if is_unpublished {
+            operator.remove(at).await;
+            operator.list_unpublished(at, false).await;
+        }
+        let come_back = async || match is_unpublished {
+            true => operator.join(at).await,
+            false => operator.return_to_cluster(at).await,
+        };
         operator.machine(at).config.extra_mut().auto_repair_empty = repairs;
         operator.machine(at).config.extra_mut().allow_new_cluster = may_found;
         let mut writes = 0;
@@ -176,14 +196,14 @@ pub(crate) fn life(seed: u64) -> Result<Report, Violation> {
             if random.bool() {
                 operator.override_verdict(at, 1 + writes).await;
             }
-            operator.return_to_cluster(at).await;
+            come_back().await;
         } else if writes > 0 || is_contested() || (!repairs && !is_refused()) {
             let error = operator.machine(at).damage.last_error.clone();
             operator.world.violate(format!("a wrong verdict after {writes} writes: {error:?}"));
         } else if repairs {
             operator.await_repair_of_founder(at).await;
         } else {
-            operator.return_to_cluster(at).await;
+            come_back().await;
         }
         operator.finish().await;
     })

@@ -81,16 +81,46 @@ fn a_member_that_may_not_found_waits_for_its_peers() {
     });
 }
 
-#[test]
-fn a_founder_at_the_url_of_a_member_that_has_never_run_keeps_serving() {
-    operate(Layout::Grown { spares: 0 }, prepare, async |operator: &Operator| {
+/// Runs `steps` for a machine that names only itself, and whose URL its peers do not list.
+fn after_a_removal(steps: impl AsyncFnOnce(&Operator, usize) + Copy + Send + 'static) {
+    operate(Layout::Grown { spares: 0 }, prepare, async move |operator: &Operator| {
         operator.lose_directory_and_peers(1).await;
-        let alone = operator.machine(1).config.cluster.clone();
         operator.remove(1).await;
-        operator.add(1).await;
-        operator.machine(1).config.cluster = alone;
-        operator.found_apart(1).await;
+        steps(operator, 1).await;
+    });
+}
+
+/// A peer that lists a learner may lag behind its promotion.
+#[test]
+fn a_member_that_was_wiped_before_it_published_itself_never_serves_alone() {
+    for is_learner in [false, true] {
+        after_a_removal(async move |operator, at| {
+            operator.list_unpublished(at, is_learner).await;
+            operator.start([at]);
+            operator.assert_never_apart(at).await;
+            operator.await_repair_of_founder(at).await;
+        });
+    }
+}
+
+#[test]
+fn a_voter_that_was_wiped_before_it_published_itself_stops_when_its_peers_return() {
+    after_a_removal(async |operator, at| {
+        operator.list_unpublished(at, false).await;
+        operator.world.isolate(at);
+        operator.found_apart(at).await;
+        assert!(operator.put_apart(at).await);
+        operator.world.network.heal();
+        operator.await_contested(at).await;
+    });
+}
+
+#[test]
+fn a_founder_whose_url_is_added_as_a_learner_keeps_serving() {
+    after_a_removal(async |operator, at| {
+        operator.found_apart(at).await;
+        operator.list_unpublished(at, true).await;
         sleep(A_WHILE).await;
-        assert_eq!(operator.revision_apart(1), Some(1));
+        assert_eq!(operator.revision_apart(at), Some(1), "it serves alone");
     });
 }
