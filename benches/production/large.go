@@ -151,7 +151,7 @@ func backUpAndRestore(r *run, k *kube, m *member) {
 	check(os.RemoveAll(m.dir))
 	r.syncDisk()
 	r.step("restore", func() {
-		r.runTool("restore", slices.Concat(r.etcdutl(), []string{"snapshot", "restore", backup}, r.identity(m))...)
+		r.runTool("restore", slices.Concat(r.etcdutl(), []string{"snapshot", "restore", backup, "--bump-revision=0"}, r.identity(m))...)
 	})
 	check(os.Remove(backup))
 	r.step("first start", func() { r.start(m, "new"); k.checkPods(0) })

@@ -78,7 +78,7 @@ func TestConfigAfterALostQuorum(t *testing.T) {
 			eventually(t, "the lost value", func() bool { return strings.Contains(p.lastLine(), "lost") })
 			c.members[0].kill()
 			c.members[1].kill()
-			c.startMember(2, c.urls[2], "--force-new-cluster", "--force-new-cluster-bump-amount=1000000000")
+			c.startMember(2, c.urls[2], "--force-new-cluster")
 			p.shows(`{"/config/db":"old"}`)
 		})
 	}

@@ -156,8 +156,7 @@ async fn without_members(access: &Access, error: Error) -> Report {
             format!("Only a learner answers: {}", learners.join(", ")),
             "Add a voter to --endpoints. If all voters are lost for good, stop the learner, and \
              found a new cluster from its directory with `quorate utl snapshot restore DIR \
-             --data-dir NEW --bump-revision 1000000000 --mark-compacted`: see \
-             docs/operations/second-site.md.",
+             --data-dir NEW`: see docs/operations/second-site.md.",
         )
     } else if leader::is_leaderless(access).await {
         no_quorum("Most of the voters", voters.into_iter())

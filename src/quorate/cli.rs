@@ -74,7 +74,11 @@ pub fn run_ctl(args: &[OsString]) -> Option<ExitCode> {
         _ => return None,
     };
     end_by_signals();
-    Some(quorate_ctl::run(program, rest.to_vec(), quorate_utl::run))
+    let utl: quorate_ctl::Utl = match program {
+        "etcdctl" => |args| quorate_utl::run_as("etcdctl", args),
+        _ => quorate_utl::run,
+    };
+    Some(quorate_ctl::run(program, rest.to_vec(), utl))
 }
 
 /// Returns the program that the full command line selects: an etcd tool if the binary was invoked

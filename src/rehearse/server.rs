@@ -45,6 +45,7 @@ pub fn plan(scratch: &Path) -> Result<Plan, Stop> {
     Ok(Plan {
         from: scratch.join("snapshot"),
         skip_hash_check: false,
+        accepts_wal_loss: false,
         member: own(&members, NAME),
         members,
         data_dir: scratch.join(DATA_DIR),

@@ -35,10 +35,10 @@ pub fn run(args: &AcceptRollbackArgs, json: bool, job: &Job<'_>) -> Result<(), U
     let copy = StoppedCopy::read(dir.clone())?;
     print(&describe(&copy, json))?;
     let Some(from) = &args.from else {
-        tell(format_args!(
+        tell(
             "Nothing was changed. The newest copy has the highest term, and among equal terms the highest index. Choose \
-             one, and run this command with --from ID --force-new-cluster-bump-amount={ADVISED_AMOUNT} on every member."
-        ));
+             one, and run this command with --from ID on every member.",
+        );
         return Ok(());
     };
     let source = find(&copy, from)?;

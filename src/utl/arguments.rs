@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::{Args, Parser, Subcommand};
+use quorate_core::repair::bump::{ADVISED_AMOUNT, AMOUNT_MAX};
 use quorate_flags::value::duration;
 
 use super::audit::AuditArgs;
@@ -84,7 +85,7 @@ pub enum SnapshotTask {
     ///
     /// The directory is renamed into place only once it is completely on disk. Restore every member
     /// of the new cluster from the same file, with the same --initial-cluster and
-    /// --initial-cluster-token.
+    /// --initial-cluster-token. A restore from a data directory replays its WAL.
     Restore(RestoreArgs),
     /// Check a backup, and print its hash, revision, number of keys, size and storage version
     Status {
@@ -105,12 +106,17 @@ pub struct RestoreArgs {
     /// Accept a file whose SHA-256 checksum is missing or wrong
     #[arg(long)]
     pub skip_hash_check: bool,
+    /// Accept a data directory whose WAL is missing or damaged, and lose the writes that cannot be
+    /// read
+    #[arg(long)]
+    pub accept_wal_loss: bool,
     /// Amount to raise the revision by, so that clients never see it decrease; requires
-    /// --mark-compacted
-    #[arg(long, value_name = "REVISIONS", default_value_t = 0)]
-    pub bump_revision: u64,
-    /// Mark all revisions of the backup as compacted, so that watchers of the old cluster have to
-    /// resynchronise
+    /// --mark-compacted, unless it is 0, which keeps the revision (default: 1000000000, or 0 under
+    /// the names etcdutl and etcdctl)
+    #[arg(long, value_name = "REVISIONS")]
+    pub bump_revision: Option<u64>,
+    /// With --bump-revision, mark all revisions of the backup as compacted, so that watchers of the
+    /// old cluster have to resynchronise. The default amount does this too
     #[arg(long)]
     pub mark_compacted: bool,
     /// Storage engine of the new directory. With bbolt, etcd can use the directory too. Run
@@ -205,9 +211,9 @@ pub struct AcceptRollbackArgs {
     #[arg(long, value_name = "MEMBER")]
     pub from: Option<String>,
     /// Raise the revision of the --from copy by this amount at its next start, so that watchers
-    /// resynchronise (recommended: 1000000000)
-    #[arg(long, value_name = "REVISIONS", default_value_t = 0, alias = "bump-revision",
-        value_parser = clap::value_parser!(u64).range(..=quorate_core::repair::bump::AMOUNT_MAX))]
+    /// resynchronise; 0 keeps the revision
+    #[arg(long, value_name = "REVISIONS", default_value_t = ADVISED_AMOUNT, alias = "bump-revision",
+        value_parser = clap::value_parser!(u64).range(..=AMOUNT_MAX))]
     pub force_new_cluster_bump_amount: u64,
 }
 

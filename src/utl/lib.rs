@@ -57,8 +57,8 @@ pub fn run(args: &[String]) -> ExitCode {
     run_as("quorate utl", args)
 }
 
-/// As [`run`], under the name that the binary was called by: `quorate utl`, or a name of
-/// [`is_link`].
+/// As [`run`], under the name that the binary was called by: `quorate utl`, `etcdctl`, or a name
+/// of [`is_link`].
 pub fn run_as(program: &str, args: &[String]) -> ExitCode {
     let command = LINKS.iter().find(|(link, _)| *link == program).and_then(|(_, command)| *command);
     let mut args: Vec<String> =
@@ -140,7 +140,7 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             print(&formatted(form, &status.cells(), &status))?;
         }
         Task::Snapshot(SnapshotTask::Restore(args)) => {
-            let plan = restore::plan(args)?;
+            let plan = restore::plan(args, program)?;
             note_signals();
             let begun = Instant::now();
             let restored = restore(&plan, job)?;

@@ -571,7 +571,8 @@ fn force_makes_a_member_the_whole_cluster() {
     let before = setup.wal().unwrap();
     assert_eq!((before.entries.len(), before.hard_state.commit), (2, 2));
 
-    let process = setup.quorate(&["--force-new-cluster"]);
+    // A raise of the revision would put a snapshot behind the entries that are examined.
+    let process = setup.quorate(&["--force-new-cluster", "--force-new-cluster-bump-amount=0"]);
     process.wait_line(&["forcing restart member"]);
     process.wait_ready();
     let own = id_of(&[&setup.peer_url()]);

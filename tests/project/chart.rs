@@ -408,6 +408,7 @@ fn only_the_named_pod_is_forced() {
     let spec = &release.object("StatefulSet")["spec"];
     assert_eq!((&spec["replicas"], &spec["ordinals"]["start"]), (&json!(1), &json!(2)));
     assert_eq!(release.variable("ETCD_FORCE_NEW_CLUSTER")["value"], "true");
+    assert!(release.variable("ETCD_FORCE_NEW_CLUSTER_BUMP_AMOUNT").is_null());
     assert!(Release::set("recoverFrom=").variable("ETCD_FORCE_NEW_CLUSTER").is_null());
     for wrong in ["recoverFrom=0", "recoverFrom=2", "recoverFrom=other-2"] {
         let error = Release::render(&json!({}), &["--set", wrong]).err().expect(wrong);

@@ -5,7 +5,6 @@
 //! | `options.rs` | defines the flags that select a backup and a point in time |
 //! | `download.rs` | prefetches objects from the store |
 //! | `replica.rs` | loads a snapshot into an engine, and checks each replayed segment |
-//! | `replayer.rs` | applies entries to an engine |
 //! | `search.rs` | finds the log entry that corresponds to a time |
 //! | `past.rs` | reads keys as of a point in time |
 //! | `restore.rs` | creates a data directory or a snapshot file |
@@ -15,7 +14,6 @@
 mod download;
 mod options;
 mod past;
-mod replayer;
 mod replica;
 mod restore;
 mod search;
@@ -32,11 +30,11 @@ use quorate_core::backup::upkeep::Inventory;
 use quorate_core::backup::{Cause, UnixMs};
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::job::Job;
+pub use quorate_storage::offline::replayer::{Pace, Replayer};
 
 use self::download::Downloader;
 pub use self::options::{BackupArgs, MomentArgs};
 pub use self::past::Past;
-pub use self::replayer::{Pace, Replayer};
 pub use self::replica::Replica;
 pub use self::restore::{Bump, Renewal, Restoration};
 pub use self::summary::Summary;

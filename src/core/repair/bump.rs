@@ -8,13 +8,13 @@ use serde::{Deserialize, Serialize};
 use super::progress::Position;
 use crate::types::{Index, Term};
 
-/// The bump amount in the commands suggested to operators. A cluster at 10,000 writes a second
-/// takes a day to use this many revisions.
+/// The amount of a recovery for which the operator has given none. A cluster at 10,000 writes a
+/// second takes a day to use this many revisions.
 pub const ADVISED_AMOUNT: u64 = 1_000_000_000;
 /// The largest bump. A revision's 63 bits have room for thousands of bumps of this size.
 pub const AMOUNT_MAX: u64 = 1_000_000_000_000_000;
 
-/// A bump that an operator has requested, and that the next start has to apply.
+/// A bump that a recovery needs, and that the next start has to apply.
 ///
 /// It records the last entry of the recovered raft log. So it lapses if the recovery never reached
 /// the WAL, or once the bump itself has extended the log.
@@ -31,8 +31,9 @@ impl PendingBump {
         (amount > 0).then_some(PendingBump { amount, term, index })
     }
 
-    /// Whether the bump applies to a log that ends at `end` and has this commit index.
-    pub fn is_due(self, end: Position, commit: Index) -> bool {
-        (self.term, self.index) == (end.term, end.index) && commit == end.index
+    /// Whether the bump applies to a log that ends at `end` and has this commit index. All entries
+    /// of a member that `is_alone` count as committed.
+    pub fn is_due(self, end: Position, commit: Index, is_alone: bool) -> bool {
+        (self.term, self.index) == (end.term, end.index) && (commit == end.index || is_alone)
     }
 }

@@ -131,7 +131,11 @@ async fn check_restart(
     dialer: &Dialer,
 ) -> Result<Option<InitialMember>, StartError> {
     let wal_dir = config.member.wal_dir();
-    let state = wal::verify_tail(&**disk, &wal_dir)?;
+    let state = wal::verify_tail(&**disk, &wal_dir);
+    if matches!(state, Err(wal::WalError::Truncated { .. })) {
+        assembly::note_lost_end(config, disk)?;
+    }
+    let state = state?;
     if state.term != FOUNDING_TERM || config.cluster.force_new {
         return Ok(None);
     }

@@ -6,7 +6,6 @@ use std::sync::{Arc, LazyLock};
 use quorate_config::validate::initial_text;
 use quorate_config::{Config, Discovery, Gate, MetricsDetail, Url, url};
 use quorate_core::cluster::membership::ETCD_VERSION;
-use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_discovery::DiscoveryError;
 use quorate_flags::address::without_password;
 use quorate_health::verdict::HOW_TO_JOIN;
@@ -225,8 +224,7 @@ fn peer_urls(member: &Member, configured: &[Url]) {
         "stored-peer-urls" = urls(&stored).value(),
         hint = format!(
             "if this member has moved, run `etcdctl member update {id} --peer-urls={}`. If most members have moved, start \
-             one with --force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}, update it, and add the others \
-             again",
+             one with --force-new-cluster, update it, and add the others again",
             url::join(configured)
         ),
         "the configured peer URLs are not the stored ones, which the other members dial"

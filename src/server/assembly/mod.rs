@@ -14,7 +14,7 @@ mod recovery;
 mod start;
 
 pub use checks::{Checks, start_checks};
-pub use directory::evidence::{accept_live_copy, check_ledger, check_wal_dir};
+pub use directory::evidence::{accept_live_copy, check_ledger, check_wal_dir, note_lost_end};
 pub use directory::{
     DirectoryError, MemberStorage, RecoveredMember, installer, read_directory, restore_node,
 };

@@ -1,5 +1,4 @@
-//! Carries out the recovery that an operator requests at startup: `--force-new-cluster`, and the
-//! revision bump.
+//! Carries out a recovery at startup: `--force-new-cluster`, and the revision bump.
 //!
 //! The raft log has no entry that raises the revision, and a replayed transaction may compare
 //! revisions. So the whole WAL is applied first. The bumped state then becomes a raft snapshot at
@@ -13,11 +12,10 @@ use std::io::{BufWriter, Write};
 
 use bytes::Bytes;
 use engine_api::{Batch, Op, Table};
-use quorate_backup::read::Replayer;
 use quorate_config::Config;
 use quorate_core::bbolt::{ExportTarget, write_tables};
 use quorate_core::meta::CONSISTENT_INDEX;
-use quorate_core::repair::bump::ADVISED_AMOUNT;
+use quorate_core::repair::bump::{ADVISED_AMOUNT, PendingBump};
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::FileError;
@@ -27,6 +25,7 @@ use quorate_storage::initial_log::InitialLog;
 use quorate_storage::lineage_file::LineageFile;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
+use quorate_storage::offline::replayer::Replayer;
 use quorate_storage::offline::restore::raise_revision;
 use quorate_storage::patched_view::PatchedView;
 use quorate_storage::repair::DamagedDir;
@@ -85,15 +84,23 @@ pub fn recover_member(
     force_new_cluster::drop_unfinished(&mut found.recovered, found.machine.applied());
     let file = LineageFile::new(storage.disk.clone(), &config.member.data_dir);
     if config.cluster.force_new {
-        let amount = config.extra().force_new_cluster_bump_amount;
+        let amount = match config.bump_amount() {
+            Some(amount) => amount,
+            None => default_amount(&found, &file)?,
+        };
         let RecoveredMember { log, recovered, machine, .. } = &mut found;
         force_new_cluster::force(log, recovered, machine, &file, amount)?;
         // Before the WAL is rewritten, the file would make the next start ignore the flag.
         ForcedFile::new(storage.disk.clone(), &config.member.data_dir).create()?;
-        if amount == 0 {
+        if config.bump_amount() == Some(0) {
             tracing::warn!(
                 "the revision is not raised, so clients that have seen later revisions keep wrong values: restart \
-                 them, or start this member again with --force-new-cluster-bump-amount={ADVISED_AMOUNT} as well"
+                 them, or force this member again with --force-new-cluster-bump-amount={ADVISED_AMOUNT}"
+            );
+        } else if amount == 0 {
+            tracing::info!(
+                "the revision is not raised, because this member was the only voter. If its directory is an old \
+                 copy, force it again with --force-new-cluster-bump-amount={ADVISED_AMOUNT}"
             );
         }
     } else if let Ok(members) = force_new_cluster::at_end(
@@ -106,7 +113,7 @@ pub fn recover_member(
         owner::check(config, &members)?;
     }
     let Some(pending) = file.read()?.bump else { return Ok(found) };
-    if pending.is_due(found.recovered.end(), Index(found.recovered.hard_state.commit)) {
+    if is_due(pending, &found)? {
         bump(config, storage, found, pending.amount)?;
         found = read_directory(config, storage, None)?;
     }
@@ -114,10 +121,31 @@ pub fn recover_member(
     Ok(found)
 }
 
+fn is_due(pending: PendingBump, found: &RecoveredMember) -> Result<bool, DirectoryError> {
+    let RecoveredMember { machine, recovered, member_id, .. } = found;
+    let members =
+        force_new_cluster::at_end(&machine.members, machine.applied(), &recovered.entries)?;
+    let is_alone = members.members().map(|member| member.id).eq([member_id.0]);
+    Ok(pending.is_due(recovered.end(), Index(recovered.hard_state.commit), is_alone))
+}
+
+/// The amount of a forced start that was given none. A sole voter loses nothing, and deployers
+/// force one routinely. But it may owe the bump of a recovery that a crash has interrupted.
+fn default_amount(found: &RecoveredMember, file: &LineageFile) -> Result<u64, DirectoryError> {
+    let RecoveredMember { machine, recovered, member_id, .. } = found;
+    let owed = match file.read()?.bump {
+        Some(pending) if is_due(pending, found)? => pending.amount,
+        _ => 0,
+    };
+    let votes_alone =
+        force_new_cluster::votes_alone(recovered, &machine.members, machine.applied(), *member_id)?;
+    Ok(if votes_alone { owed } else { owed.max(ADVISED_AMOUNT) })
+}
+
 fn refused(why: impl std::fmt::Display) -> DirectoryError {
     DirectoryError::Refused(format!(
-        "cannot raise the revision: {why}. The next start tries again. To go on without it, repeat the recovery \
-         without --force-new-cluster-bump-amount, and restart the clients"
+        "cannot raise the revision: {why}. The next start tries again. To go on without it, give \
+         --force-new-cluster-bump-amount=0 to --force-new-cluster or accept-rollback, and restart the clients"
     ))
 }
 
@@ -212,7 +240,7 @@ fn bump(
 mod tests {
     use std::sync::Arc;
 
-    use quorate_config::Url;
+    use quorate_config::{Asked, Surroundings, Url};
     use quorate_core::command::{Command, LoggedCommand};
     use quorate_core::v2::Timestamp;
     use quorate_proto::etcdserverpb as pb;
@@ -225,14 +253,25 @@ mod tests {
     use crate::actors::test_support::put;
     use crate::assembly::{installer, restore_node};
 
-    const AMOUNT: i64 = 1000;
+    const AMOUNT: i64 = 1_000_000_000;
 
     fn config(is_forced: bool) -> Config {
         let mut config = Config::default();
         (config.member.name, config.member.data_dir) = ("m1".into(), "/data".into());
         config.storage.engine = engine_built_in::find("memory").unwrap();
         config.cluster.force_new = is_forced;
-        config.extra_mut().force_new_cluster_bump_amount = AMOUNT as u64;
+        config
+    }
+
+    /// The configuration that the command line gives with this amount.
+    fn with_amount(is_forced: bool, amount: u64) -> Config {
+        let env = Default::default();
+        let surroundings = Surroundings { env, default_host: &|| Err(String::new()) };
+        let flag = format!("--force-new-cluster-bump-amount={amount}");
+        let asked = quorate_config::load(&[flag], &surroundings, &mut Vec::new());
+        let Ok(Asked::Serve(given)) = asked else { panic!("{asked:?}") };
+        let mut config = config(is_forced);
+        *config.extra_mut() = given.extra().clone();
         config
     }
 
@@ -303,9 +342,27 @@ mod tests {
     #[test]
     fn the_amount_alone_does_nothing() {
         let disk = survivor();
-        assert!(!is_bumped(&start(&disk, &config(false), None).unwrap()));
+        assert!(!is_bumped(&start(&disk, &with_amount(false, 7), None).unwrap()));
         assert!(is_bumped(&start(&disk, &config(true), None).unwrap()));
-        assert!(is_bumped(&start(&disk, &config(false), None).unwrap()));
+        assert!(is_bumped(&start(&disk, &with_amount(false, 7), None).unwrap()));
+    }
+
+    #[test]
+    fn a_sole_voter_is_raised_only_by_a_given_amount() {
+        let disk = survivor();
+        let revision = |config| start(&disk, &config, None).unwrap().machine.store.now().revision();
+        assert_eq!(revision(config(true)), 3 + AMOUNT);
+        assert_eq!(revision(config(true)), 3 + AMOUNT);
+        assert_eq!(revision(with_amount(true, 7)), 3 + AMOUNT + 7);
+    }
+
+    #[test]
+    fn an_amount_of_0_keeps_the_revision() {
+        let disk = survivor();
+        for config in [with_amount(true, 0), config(true)] {
+            let RecoveredMember { recovered, .. } = start(&disk, &config, None).unwrap();
+            assert_eq!((recovered.start.index(), recovered.hard_state.commit), (0, 7));
+        }
     }
 
     /// The crash has kept some or all of the removals, and lost the hard state behind them.
@@ -360,6 +417,8 @@ mod tests {
             for seed in 0..8 {
                 let after = disk.crash(seed);
                 assert!(is_due(&after, true), "step {step}: the recovery cannot be repeated");
+                let forced_again = start(&after.crash(seed), &config(true), None).unwrap();
+                assert!(is_bumped(&forced_again), "step {step}");
                 let was_bumped = is_bumped(&start(&after, &config(false), None).unwrap());
                 outcomes[usize::from(was_bumped)] += 1;
                 assert!(

@@ -53,6 +53,26 @@ pub(crate) fn at_end(
     Ok(members)
 }
 
+/// Whether `own` is the only voter at the commit index and after each later entry. No other member
+/// can then have committed a write that this log lacks.
+pub(crate) fn votes_alone(
+    recovered: &RecoveredWal,
+    membership: &Membership,
+    applied: Index,
+    own: MemberId,
+) -> Result<bool, BootstrapError> {
+    let commit = recovered.hard_state.commit.max(applied.0);
+    let entries = &recovered.entries;
+    let (committed, rest) = entries.split_at(entries.partition_point(|it| it.index <= commit));
+    let mut members = at_end(membership, applied, committed)?;
+    let mut changes = rest.iter().filter(|entry| Origin::of(entry).is_some());
+    while members.voters() == [own] {
+        let Some(change) = changes.next() else { return Ok(true) };
+        members = at_end(&members, applied, std::slice::from_ref(change))?;
+    }
+    Ok(false)
+}
+
 /// Replaces each removal of `own` after `commit` with an empty entry, because a removed member can
 /// never come back. Such a removal may or may not have been committed. Returns the position in
 /// `entries` of the first replaced entry.
@@ -320,6 +340,28 @@ mod tests {
     }
 
     #[test]
+    fn a_member_votes_alone_only_if_no_uncommitted_entry_decides_that() {
+        let [own, other] = [1, 7].map(|id| Some(change(Type::AddNode, id)));
+        let learner = Some(change(Type::AddLearnerNode, 7));
+        let removal = Some(change(Type::RemoveNode, 7));
+        let cases: [(u64, &[Option<Change>], bool); 8] = [
+            (1, &[own, None], true),
+            (1, &[own, learner], true),
+            (3, &[own, other, removal], true),
+            (2, &[own, other], false),
+            (1, &[own, other], false),
+            (2, &[own, other, removal], false),
+            (1, &[own, other, removal], false),
+            (1, &[other], false),
+        ];
+        for (commit, entries, expected) in cases {
+            let read = log(0, commit, entries);
+            let found = votes_alone(&read, &membership(&[], &[]), Index(0), MemberId(1));
+            assert_eq!(found.unwrap(), expected, "{commit}, {entries:?}");
+        }
+    }
+
+    #[test]
     fn an_unfinished_removal_of_the_member_goes_and_the_writes_behind_it_stay() {
         let removal = Some(change(Type::RemoveNode, 1));
         let mut read = log(10, 11, &[None, None, removal, None, removal]);
@@ -355,7 +397,7 @@ mod tests {
             error,
             "member 1 was removed from the cluster: --force-new-cluster cannot bring it back. If no \
              member is left, found a new cluster from this directory: quorate utl snapshot restore \
-             DIR --data-dir NEW --bump-revision 1000000000 --mark-compacted"
+             DIR --data-dir NEW"
         );
         let removal = Some(change(Type::RemoveNode, 1));
         let both = membership(&[(1, false), (7, false)], &[]);
@@ -365,8 +407,7 @@ mod tests {
         assert_eq!(
             forced(&mut log(0, 0, &[]), &learner, 0).unwrap_err(),
             "member 1 is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, \
-             found a new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision 1000000000 \
-             --mark-compacted"
+             found a new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
         );
         let promotion = Some((Type::AddNode, 1, true));
         for commit in [0, 1] {

@@ -74,7 +74,7 @@ pub enum BootstrapError {
     NotRestored(MemberId),
     #[error(
         "this member has founded a cluster of its own in {dir}, but member {peer} of cluster {cluster} lists its peer \
-         URL as a member that has run. It does not serve, and keeps the writes that it has acknowledged alone. If it \
+         URL as a member. It does not serve, and keeps the writes that it has acknowledged alone. If it \
          is meant to be a cluster of its own, and that list is wrong, start it once with --force-new-cluster \
          --force-new-cluster-bump-amount={ADVISED_AMOUNT}. \
          Otherwise check that its volume is mounted, and that --data-dir and --wal-dir are right. If its earlier data \
@@ -104,14 +104,12 @@ pub enum BootstrapError {
     TooManyLearners,
     #[error(
         "member {0} was removed from the cluster: --force-new-cluster cannot bring it back. If no member is left, found a \
-         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision {ADVISED_AMOUNT} \
-         --mark-compacted"
+         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
     )]
     RemovedForGood(MemberId),
     #[error(
         "member {0} is a learner and holds no vote: --force-new-cluster needs a member that votes. If none is left, found a \
-         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW --bump-revision {ADVISED_AMOUNT} \
-         --mark-compacted"
+         new cluster from this directory: quorate utl snapshot restore DIR --data-dir NEW"
     )]
     Learner(MemberId),
     #[error("log entry {index}: {source}")]

@@ -69,11 +69,12 @@ impl Remedies<'_> {
 
     fn commands(&self, finding: &Finding, refusal: &Refusal) -> String {
         let (replace, restore) = (self.replace(), self.restore());
+        // The member may be the only voter of an old copy, which the flag alone does not raise.
         let forced =
             format!("--force-new-cluster --force-new-cluster-bump-amount={ADVISED_AMOUNT}");
         let force = format!(
-            "restart the sound member with the newest data once with {forced}, which gives up the writes that \
-             it lacks. Then, for each other member as for this one, {}",
+            "restart the sound member with the newest data once with --force-new-cluster, which gives up the writes \
+             that it lacks. Then, for each other member as for this one, {}",
             self.add()
         );
         let remedy = match refusal {
@@ -179,7 +180,7 @@ impl Remedies<'_> {
     fn accept_rollback(&self) -> String {
         let wal = self.own_wal_dir().map(|dir| format!(" --wal-dir {}", path(dir)));
         format!(
-            "`quorate utl accept-rollback {}{} --force-new-cluster-bump-amount={ADVISED_AMOUNT}`",
+            "`quorate utl accept-rollback {}{}`",
             path(&self.dir.data_dir),
             wal.unwrap_or_default()
         )
@@ -216,8 +217,7 @@ impl Remedies<'_> {
             .map(|_| format!(" --engine {}", self.config.storage.engine.name()));
         format!(
             "restore a backup: {}, and run `quorate utl snapshot restore BACKUP --data-dir {}{}{} --name {} \
-             --initial-cluster {} --initial-advertise-peer-urls {} --initial-cluster-token restored-$(date +%s) \
-             --bump-revision {ADVISED_AMOUNT} --mark-compacted`",
+             --initial-cluster {} --initial-advertise-peer-urls {} --initial-cluster-token restored-$(date +%s)`",
             self.clear(),
             path(&self.dir.data_dir),
             wal.unwrap_or_default(),

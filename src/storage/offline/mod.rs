@@ -14,4 +14,5 @@ pub mod directory;
 pub mod error;
 pub mod job;
 pub mod owner;
+pub mod replayer;
 pub mod restore;

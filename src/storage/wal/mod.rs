@@ -42,7 +42,7 @@ pub use self::open::InspectedWal;
 use self::preallocate::{Preallocator, SPARES, prepare};
 pub use self::read::{
     Record, RecoveredWal, TornWrite, dump, has_log, indexes, is_live_copy, newest, read, read_near,
-    read_unmarked, verify_tail,
+    read_unmarked, read_until_damage, verify_tail,
 };
 pub use self::scrub::{DAMAGED_SEGMENT, Extent, discard_through, drop_purged, scrub};
 use self::sync_mark::MarkFile;

@@ -113,6 +113,24 @@ pub fn read_unmarked(disk: &dyn Disk, dir: &Path) -> Result<RecoveredWal, WalErr
     Ok(read_segments(dir, &segments, None, 0, Box::new(newest))?.recovered)
 }
 
+/// Returns the entries after the snapshot record `start` and the last hard state, as far as the WAL
+/// can be read. `None` if damage hides that record.
+pub fn read_until_damage(
+    disk: &dyn Disk,
+    dir: &Path,
+    start: &walpb::Snapshot,
+) -> Option<(Vec<raftpb::Entry>, raftpb::HardState)> {
+    let segments = open_segments(disk, dir, OpenMode::Read).ok()?;
+    let first = segments.iter().rposition(|segment| segment.name.index <= start.index())?;
+    let mut replay = Replay::new(start.index(), start.term());
+    // An error only ends the reading. The running checksum also fails after a missing segment.
+    read_all(&segments[first..], &mut Decoder::default(), |record| {
+        replay.take(record.kind, record.data)
+    })
+    .ok();
+    replay.finish().ok().map(|replayed| (replayed.entries, replayed.hard_state))
+}
+
 /// Reads only the last segment, as [`read`] does, and checks that it reaches the sync mark. Returns
 /// its last hard state.
 pub fn verify_tail(disk: &dyn Disk, dir: &Path) -> Result<raftpb::HardState, WalError> {

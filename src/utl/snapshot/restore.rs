@@ -12,20 +12,22 @@ use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
+use quorate_flags::shell::word;
 use quorate_server::bootstrap::resolve;
 use quorate_storage::initial_log::{founders, own};
-use quorate_storage::offline::restore::{Plan, Restored};
+use quorate_storage::offline::restore::{Plan, Replayed, Restored};
 
 use crate::arguments::{MemberArgs, RestoreArgs};
 use crate::error::UtlError;
 
-pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
+/// `program` is the name that the binary was called by.
+pub fn plan(args: RestoreArgs, program: &str) -> Result<Plan, UtlError> {
     let [from] = &args.files[..] else {
         return Err(UtlError::Arguments(
             "snapshot restore requires exactly one argument".to_owned(),
         ));
     };
-    if (args.bump_revision > 0) != args.mark_compacted {
+    if args.bump_revision.is_some_and(|amount| amount > 0) != args.mark_compacted {
         return Err(UtlError::Arguments(
             "--mark-compacted required if --bump-revision > 0, and without effect otherwise: give both flags or none"
                 .to_owned(),
@@ -33,7 +35,14 @@ pub fn plan(args: RestoreArgs) -> Result<Plan, UtlError> {
     }
     let engine = crate::engine(&args.engine, &args.engine_options)?;
     let plan = member_plan(from.clone(), &args.member, engine)?;
-    Ok(Plan { skip_hash_check: args.skip_hash_check, bump_revision: args.bump_revision, ..plan })
+    // A deployer may restore the other members with etcd's own tool, which keeps the revision.
+    let default = if matches!(program, "etcdutl" | "etcdctl") { 0 } else { ADVISED_AMOUNT };
+    Ok(Plan {
+        skip_hash_check: args.skip_hash_check,
+        accepts_wal_loss: args.accept_wal_loss,
+        bump_revision: args.bump_revision.unwrap_or(default),
+        ..plan
+    })
 }
 
 /// Builds the restore plan for a member, independently of the kind of source.
@@ -46,6 +55,7 @@ pub fn member_plan(
     Ok(Plan {
         from,
         skip_hash_check: false,
+        accepts_wal_loss: false,
         member: own(&members, &args.name),
         members,
         data_dir: args.data_dir(),
@@ -75,6 +85,17 @@ pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
         }
         _ => format!("{restored}; {seconds:.1} s"),
     };
+    if let Some(Replayed { entries, uncommitted }) = &restored.replayed {
+        let (first, last) = (entries.start(), entries.end());
+        text.push_str(&format!("\nreplayed the entries {first} to {last} of the WAL"));
+        if !uncommitted.is_empty() {
+            let (first, from) = (uncommitted.start(), word(&plan.from.to_string_lossy()));
+            text.push_str(&format!(
+                "\nnote: the entries {first} to {last} were not known to be committed. They are kept, because they may \
+                 have been acknowledged. `quorate utl dump-logs {from} --start-index {first}` shows them"
+            ));
+        }
+    }
     if restored.reuses_ids && restored.members.len() > 1 {
         text.push_str(
             "\nwarning: the new cluster has member IDs of the cluster in the backup. Stop all members and restore all of \
@@ -82,11 +103,16 @@ pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
              `etcdctl member add` instead",
         );
     }
-    if plan.bump_revision == 0 {
-        text.push_str(&format!(
+    text.push_str(&match plan.bump_revision {
+        0 => format!(
             "\nnote: clients that have seen later revisions, such as Kubernetes, can miss changes. Restart them, or \
              restore with --bump-revision {ADVISED_AMOUNT} --mark-compacted",
-        ));
-    }
+        ),
+        amount => format!(
+            "\nnote: the revision is raised by {amount}, and all earlier ones are compacted. Every member needs the \
+             same amount, also one that etcdutl restores. If an earlier recovery has raised the revision since this \
+             backup was made, restore again with the sum of both amounts"
+        ),
+    });
     text
 }

@@ -162,15 +162,8 @@ fn a_restored_directory_is_that_of_etcdutl() {
             let dir = setup.temp.path().join(format!("{round}-{}", tool.is_some()));
             let data_dir = format!("--data-dir={}", dir.display());
             let args = [&["snapshot", "restore", str(&backup), &data_dir], flags].concat();
-            let mut command = tool.map_or_else(
-                || utl(&args),
-                |tool| {
-                    let mut command = Command::new(tool);
-                    command.args(&args);
-                    command
-                },
-            );
-            let output = command.output().unwrap();
+            let tool = tool.unwrap_or_else(|| crate::kit::tools::own("etcdutl"));
+            let output = Command::new(tool).args(&args).output().unwrap();
             assert!(output.status.success(), "{}", text(&output.stderr));
             assert_eq!(text(&output.stdout), "");
             let member = dir.join("member");

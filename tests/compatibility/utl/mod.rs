@@ -7,6 +7,7 @@ mod dump;
 mod page_checksums;
 mod paths;
 mod restore;
+mod restore_log;
 mod restore_v2;
 
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //! ever leaving a partial restore.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use engine_built_in::{DEFAULT, names};
@@ -11,6 +11,7 @@ use quorate_storage::offline::directory::target::RESTORING;
 use super::{KEYS, done, persistent, saved, str, text, utl, with_engine, written};
 use crate::kit::process::{Setup, binary, files, limit_file_bytes, runtime};
 use crate::kit::tmpfs::Tmpfs;
+use crate::kit::tools::own;
 
 /// Restores for a setup, whose flags it repeats.
 pub fn restore(backup: &Path, setup: &Setup, flags: &[&str]) {
@@ -31,7 +32,7 @@ fn every_engine_serves_what_was_restored() {
     for engine in persistent() {
         for source in sources.clone() {
             let member = Setup::new(&[]);
-            restore(&source, &member, &["--engine", engine.name()]);
+            restore(&source, &member, &["--engine", engine.name(), "--bump-revision=0"]);
             assert_eq!(done(&["hashkv", str(&member.data)]), hash, "{engine:?}");
             let daemon = member.start();
             runtime().block_on(async {
@@ -69,8 +70,6 @@ fn three_members_go_on_with_a_higher_revision() {
             &cluster,
             "--initial-cluster-token=after-the-loss",
             &format!("--initial-advertise-peer-urls=http://{}", setup.peer),
-            "--bump-revision=1000000",
-            "--mark-compacted",
         ];
         restore(&backup, setup, &flags);
     }
@@ -78,7 +77,7 @@ fn three_members_go_on_with_a_higher_revision() {
     daemons.iter_mut().for_each(|daemon| daemon.wait_ready());
     runtime().block_on(async {
         let put = daemons[0].client().put("new", "x").await.unwrap();
-        assert_eq!(put, revision + 1_000_001);
+        assert_eq!(put, revision + 1_000_000_001);
         for daemon in &daemons {
             let client = daemon.client();
             assert_eq!(client.count().await.unwrap(), KEYS + 1);
@@ -87,6 +86,39 @@ fn three_members_go_on_with_a_higher_revision() {
         }
     });
     daemons.into_iter().for_each(|daemon| daemon.stop());
+}
+
+#[test]
+fn a_watcher_has_to_list_again_unless_the_revision_is_kept() {
+    let (_setup, backup) = saved(DEFAULT.name());
+    // The puts and deletes of `fill`.
+    const SAVED: i64 = 331;
+    let (quorate, amount) = (PathBuf::from(binary()), ["--bump-revision=7", "--mark-compacted"]);
+    let cases: [(_, &[&str], &[&str], i64); 6] = [
+        (&quorate, &["utl"], &[], 1_000_000_000),
+        (&quorate, &["ctl"], &[], 1_000_000_000),
+        (&quorate, &["utl"], &["--bump-revision=0"], 0),
+        (&own("etcdutl"), &[], &[], 0),
+        (&own("etcdctl"), &[], &[], 0),
+        (&own("etcdutl"), &[], &amount, 7),
+    ];
+    for (program, tool, flags, raise) in cases {
+        let member = Setup::new(&[]);
+        let mut command = Command::new(program);
+        command.env_clear().args(tool).args(["snapshot", "restore", str(&backup)]).args(flags);
+        written(&command.args(["--data-dir", str(&member.data)]).output().unwrap());
+        let daemon = member.start();
+        runtime().block_on(async {
+            let client = daemon.client();
+            assert_eq!(client.revision().await.unwrap(), SAVED + raise, "{command:?}");
+            if raise > 0 {
+                // The watcher has seen three puts that the backup lacks.
+                let (_open, mut watch) = client.watch_all(SAVED + 4).await.unwrap();
+                let told = watch.message().await.unwrap().unwrap();
+                assert_eq!((told.canceled, told.compact_revision), (true, SAVED + raise));
+            }
+        });
+    }
 }
 
 #[test]
@@ -286,7 +318,7 @@ fn a_restore_warns_of_old_ids_and_old_revisions() {
     let (warning, own) = ("never one alone", "--initial-advertise-peer-urls=http://127.0.0.1:1");
     let one = "--initial-cluster=default=http://127.0.0.1:1";
     let two = "--initial-cluster=default=http://127.0.0.1:1,b=http://127.0.0.1:2";
-    let first = said(&backup, "old", &[own, two]);
+    let first = said(&backup, "old", &[own, two, "--bump-revision=0"]);
     assert!(first.ends_with("--bump-revision 1000000000 --mark-compacted\n"), "{first}");
     assert!(!first.contains(warning), "{first}");
     let same = said(&at("old"), "same", &[own, two, "--bump-revision=9", "--mark-compacted"]);

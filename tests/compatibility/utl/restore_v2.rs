@@ -48,7 +48,7 @@ fn restored(old: &Setup, flags: &[&str]) -> (Setup, String) {
 #[test]
 fn the_keys_stay_and_the_index_does_not_fall() {
     let raising = ["--bump-revision=1000", "--mark-compacted"];
-    for (engine, flags, bump) in [("bbolt", &[][..], 0), ("redb", &raising[..], 1000)] {
+    for (engine, flags, bump) in [("bbolt", &[][..], 1_000_000_000), ("redb", &raising[..], 1000)] {
         let (old, index) = stopped(engine);
         let (new, said) = restored(&old, flags);
         assert!(!said.contains("v2"), "{said}");
@@ -62,12 +62,34 @@ fn the_keys_stay_and_the_index_does_not_fall() {
 }
 
 #[test]
-fn a_wal_that_is_elsewhere_or_damaged_gets_a_warning() {
+fn a_lost_snapshot_file_without_a_fallback_is_refused() {
+    let (old, _) = stopped("redb");
+    for file in snapshot_files(&old.member_dir().join("snap")) {
+        fs::write(file, "damaged").unwrap();
+    }
+    fs::remove_file(old.member_dir().join("snap.copy")).unwrap();
+    let (new, said) = restored(&old, &[]);
+    assert!(has(&new.start(), "first"), "the WAL reaches back to its beginning: {said}");
+
+    // Now the WAL looks as if its first segment was purged.
+    let segment = |name: &str| old.wal_dir().join(format!("{name:0>16}-{name:0>16}.wal"));
+    fs::rename(segment("0"), segment("1")).unwrap();
+    let to = old.temp.path().join("new");
+    let output = utl(&["snapshot", "restore", str(&old.data), "--data-dir", str(&to)]).output();
+    let said = text(&output.unwrap().stderr);
+    assert!(said.contains(".snap is missing or damaged") && !to.exists(), "{said}");
+    let (_, said) = restored(&old, &["--accept-wal-loss"]);
+    assert!(said.contains("without any keys of the v2 API"), "{said}");
+}
+
+#[test]
+fn a_wal_that_is_elsewhere_or_damaged_gets_a_warning_once_its_loss_is_accepted() {
+    const ACCEPT: &str = "--accept-wal-loss";
     let (old, _) = stopped("redb");
     let elsewhere = old.temp.path().join("elsewhere");
     fs::rename(old.wal_dir(), &elsewhere).unwrap();
-    let (new, said) = restored(&old, &[]);
-    assert!(said.contains("v2 API are restored as they were at entry"), "{said}");
+    let (new, said) = restored(&old, &[ACCEPT]);
+    assert!(said.contains("v2 API as they were at entry"), "{said}");
     assert!(said.contains("a symbolic link"), "{said}");
     let daemon = new.start();
     assert!(has(&daemon, "first") && !has(&daemon, "last"));
@@ -81,7 +103,7 @@ fn a_wal_that_is_elsewhere_or_damaged_gets_a_warning() {
     let at = bytes.windows(5).position(|it| it == b"first").unwrap();
     bytes[at] ^= 1;
     fs::write(&segment, bytes).unwrap();
-    let (new, said) = restored(&old, &[]);
-    assert!(said.contains("v2 API are restored as") && said.contains(".wal"), "{said}");
+    let (new, said) = restored(&old, &[ACCEPT]);
+    assert!(said.contains("v2 API as they were") && said.contains(".wal"), "{said}");
     assert!(has(&new.start(), "first"));
 }

@@ -58,12 +58,18 @@ fn kept(data: &Path) -> BTreeMap<PathBuf, Vec<u8>> {
 
 /// Refused with a message that holds all of `parts`, and no file has changed.
 fn refuses(setup: &Setup, parts: &[&str]) -> String {
-    let before = kept(&setup.data);
+    let mut before = kept(&setup.data);
     let said = setup.refused();
     for part in parts {
         assert!(said.contains(part), "{part:?} is not in: {said}");
     }
-    let after = kept(&setup.data);
+    let mut after = kept(&setup.data);
+    // After this refusal the operator may delete the sync mark, so the member notes the loss.
+    if said.contains("has lost synced records") {
+        for files in [&mut before, &mut after] {
+            files.retain(|name, _| !name.ends_with("lineage"));
+        }
+    }
     for (name, bytes) in &before {
         assert!(after.get(name) == Some(bytes), "{} has changed: {said}", name.display());
     }

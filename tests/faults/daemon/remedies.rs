@@ -33,6 +33,12 @@ fn served(setup: &Setup) -> i64 {
     count
 }
 
+/// How often the revision has been raised.
+fn raises(setup: &Setup) -> i64 {
+    let daemon = setup.start();
+    runtime().block_on(async { daemon.client().revision().await.unwrap() }) / 1_000_000_000
+}
+
 fn utl(args: &[&str], dir: &Path) -> (bool, String) {
     let Output { status, stdout, stderr } =
         Command::new(binary()).arg("utl").args(args).arg(dir).output().unwrap();
@@ -69,6 +75,7 @@ fn the_only_member_goes_on_without_lost_records_only_on_request() {
     }
     fs::remove_file(mark).unwrap();
     assert!((1..30).contains(&served(&setup)));
+    assert_eq!(raises(&setup), 1);
 }
 
 #[test]
@@ -82,7 +89,7 @@ fn a_copy_that_has_read_the_sync_mark_last_starts() {
     copy.start().wait_logged(
         "the WAL is a copy that ends before its original did; later writes are missing",
     );
-    assert_eq!(served(&copy), 30);
+    assert_eq!((served(&copy), raises(&copy), raises(&setup)), (30, 1, 0));
 }
 
 #[test]

@@ -7,8 +7,6 @@ use crate::features::migration::doctor::doctor;
 use crate::kit::process::files;
 use crate::kit::rig;
 
-const BUMP: &str = "--force-new-cluster-bump-amount=1000000000";
-
 /// A stopped cluster. The copy of member N has the keys up to `before-N`, and C knows that the
 /// others had more.
 async fn put_back() -> Cluster {
@@ -56,10 +54,8 @@ fn the_refusal_names_the_command_which_waits_for_all_to_stop() {
         // did.
         cluster.run_until(C, "serving peer traffic").await;
         for node in [A, B] {
-            let command = format!(
-                "`quorate utl accept-rollback {} {BUMP}`",
-                cluster.members[node].data.display()
-            );
+            let command =
+                format!("`quorate utl accept-rollback {}`", cluster.members[node].data.display());
             cluster.run_until(node, &command).await;
         }
         [A, B].into_iter().for_each(|node| cluster.kill(node));
@@ -123,8 +119,7 @@ fn only_the_named_copy_raises_the_revision_and_a_forgotten_one_follows() {
         let mut cluster = put_back().await;
         let from = cluster.members[A].name.clone();
         for node in [A, B] {
-            let (code, said) =
-                utl(&cluster.members[node], &["accept-rollback", "--from", &from, BUMP]);
+            let (code, said) = utl(&cluster.members[node], &["accept-rollback", "--from", &from]);
             assert_eq!(
                 (code, said.contains("raises the revision")),
                 (Some(0), node == A),

@@ -172,7 +172,15 @@ fn etcd_is_refused_as_a_former_member_and_admitted_as_a_restored_one() {
         fill(&cluster).await;
         let backup = disaster(&mut cluster).await;
         let by_etcdutl = |cluster: &Cluster, node| {
-            restore_by(Command::new(etcd.join("etcdutl")), cluster, node, &[A, B, C], &backup, &[]);
+            let same = ["--bump-revision=1000000000", "--mark-compacted"];
+            restore_by(
+                Command::new(etcd.join("etcdutl")),
+                cluster,
+                node,
+                &[A, B, C],
+                &backup,
+                &same,
+            );
         };
         restore(&cluster, A, &[A, B, C], &backup);
         by_etcdutl(&cluster, B);

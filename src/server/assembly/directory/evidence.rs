@@ -5,6 +5,7 @@ use std::path::Path;
 
 use quorate_config::Config;
 use quorate_core::repair::Finding;
+use quorate_core::repair::bump::{ADVISED_AMOUNT, PendingBump};
 use quorate_core::repair::progress::Position;
 use quorate_storage::FileError;
 use quorate_storage::disk::SharedDisk;
@@ -72,7 +73,23 @@ pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileEr
             "wal-dir" = %wal_dir.display(),
             "the WAL is a copy that ends before its original did; later writes are missing"
         );
+        note_lost_end(config, disk)?;
         wal::remove_mark(&**disk, &wal_dir)?;
+    }
+    Ok(())
+}
+
+/// Records that the only member of a cluster has to raise the revision, if it ever goes on from its
+/// WAL, which ends before the sync mark. Once that mark is deleted, nothing else shows the loss.
+pub fn note_lost_end(config: &Config, disk: &SharedDisk) -> Result<(), FileError> {
+    let files = member_files(config, disk);
+    let survey = files.survey();
+    // A restore that was copied over old files finds their mark, and has lost nothing.
+    let log = wal::read_unmarked(&**disk, &files.wal_dir).ok();
+    let Some(log) = log.filter(|log| !is_of_restore(&log.hard_state)) else { return Ok(()) };
+    if survey.is_sole_voter() && survey.members.len() == 1 {
+        let bump = PendingBump::new(config.bump_amount().unwrap_or(ADVISED_AMOUNT), log.end());
+        files.lineage_file().update(|saved| saved.bump = bump)?;
     }
     Ok(())
 }

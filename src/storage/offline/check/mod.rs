@@ -12,7 +12,6 @@ use std::time::Duration;
 use engine_api::{EngineError, View};
 use quorate_core::cluster::membership::REPLACE_MEMBER;
 use quorate_core::repair::DamageKind;
-use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::snap::SnapName;
 use quorate_core::wal::{SegmentName, first_segment};
 use quorate_proto::{raftpb, walpb};
@@ -276,8 +275,8 @@ fn check_log(
     report: &mut Report,
 ) -> Result<Option<walpb::Snapshot>, OfflineError> {
     let lost = format!(
-        "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW --bump-revision {ADVISED_AMOUNT} \
-         --mark-compacted` makes a new cluster from what the engine holds",
+        "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW --accept-wal-loss` makes a new \
+         cluster from the engine and the WAL up to the damage",
         repair_remedy(),
         dir.display()
     );

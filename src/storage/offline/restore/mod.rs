@@ -1,4 +1,5 @@
-//! Creates the data directory for a member of a new cluster from a backup.
+//! Creates the data directory for a member of a new cluster from a backup, or from the directory
+//! of a stopped member.
 //!
 //! The member directory is built under a temporary name, and is renamed once all of it is durable:
 //!
@@ -13,8 +14,8 @@
 //! A separate thread computes the SHA-256 while the backup is copied and the new engine is opened.
 //! Another thread drives the writeback of the copy.
 
+mod source_log;
 mod staging;
-mod v2_state;
 mod wal_dir;
 
 use std::collections::BTreeMap;
@@ -27,6 +28,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_api::{EngineError, Options, Table};
 
+pub use self::source_log::Replayed;
+use self::source_log::SourceLog;
 pub use self::staging::{Checked, Rewritten, Staging, raise_revision};
 use engine_built_in::{BuiltIn, Estimator};
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
@@ -48,6 +51,8 @@ pub struct Plan {
     pub from: PathBuf,
     /// Whether to accept a file whose SHA-256 is missing or wrong.
     pub skip_hash_check: bool,
+    /// Whether to accept a directory whose WAL cannot be replayed to its end.
+    pub accepts_wal_loss: bool,
     /// The initial members of the new cluster.
     pub members: BTreeMap<MemberId, MemberRecord>,
     /// The member, out of `members`, whose data directory is being created.
@@ -74,6 +79,7 @@ pub struct Restored {
     pub revision: i64,
     /// Whether one of `members` has the ID of a member in the backup.
     pub reuses_ids: bool,
+    pub replayed: Option<Replayed>,
 }
 
 impl fmt::Display for Restored {
@@ -105,6 +111,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
         error
     })?;
     let verify = must_verify(plan, &source)?;
+    let mut log = SourceLog::read(plan, &source, job)?;
     let from = std::fs::canonicalize(&plan.from).map_err(FileError::at("find", &plan.from))?;
     let staging = checked.begin(&from, job)?;
     let work = staging.work();
@@ -120,13 +127,15 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     if !takes_file(plan.engine) && check_free_space(staging.dir(), bytes, "restore").is_err() {
         (bytes, stored) = live_bytes(&source, plan.engine.compresses_new(&plan.options), job)?;
     }
-    check_free_space(staging.dir(), stored, "restore")?;
+    check_free_space(staging.dir(), stored + log.bytes(), "restore")?;
 
     job.progress.step("restoring", bytes);
     let rewritten = while_checked(source.path(), verify, job, |job| {
-        staging.rewrite(&rows(plan, &source, &work, job)?, plan.bump_revision, job)
+        let engine = log.replay(rows(plan, &source, &work, job)?, job)?;
+        staging.rewrite(&engine, plan.bump_revision, job)
     })?;
-    staging.finish(rewritten, v2_state::carry_over(plan, &source, job)?, job)
+    let replayed = log.replayed();
+    Ok(Restored { replayed, ..staging.finish(rewritten, log.into_v2(plan, job), job)? })
 }
 
 /// Whether the backup's SHA-256 must be verified.

@@ -174,6 +174,7 @@ impl<'a> Staging<'a> {
             members: plan.members.values().cloned().collect(),
             revision,
             reuses_ids,
+            replayed: None,
         })
     }
 }

@@ -10,7 +10,7 @@ from client import Client, library
 from container import Command
 from deployer import SNAPSHOT, Deployer, Node, Settings
 from sandbox import OWN
-from servers import OLDER
+from servers import OLDER, QUORATE
 from system import NotYet, copy, expect, give, until
 
 
@@ -109,6 +109,9 @@ class Rke2(Deployer):
         client = self.client(node)
         until("the new name", lambda: self.is_listening(node) and list(client.members()) == [node.name])
         expect("/bootstrap/token" in client.keys(), "the reset has lost the keys")
+        # The restore has left a cluster of one voter, whose revision stays.
+        is_raised = client.ask("get", "health")["header"]["revision"] > 1_000_000_000
+        expect(is_raised == (node.server == QUORATE and not restores), f"the revision is raised: {is_raised}")
         self.is_resetting = False
         client.run("member", "update", client.members()[node.name], f"--peer-urls={self.url(node, 2380)}")
         self.stop(node)

@@ -8,8 +8,9 @@ use quorate_core::mvcc::compact::Compaction;
 use quorate_core::policy::batch_rule::BATCH_BYTES;
 use quorate_core::quota::{Quota, Sizes};
 use quorate_proto::raftpb;
-use quorate_storage::offline::backend::NamedEngine;
-use quorate_storage::offline::error::OfflineError;
+
+use super::backend::NamedEngine;
+use super::error::OfflineError;
 
 /// The maximum number of changes in an engine batch.
 const BATCH_CHANGES: usize = 10_000;
