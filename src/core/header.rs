@@ -14,13 +14,15 @@ pub fn header(revision: i64) -> Option<ResponseHeader> {
 }
 
 /// Returns the full header with which member `id` answers a client, for a `revision` that it
-/// learned in `term`.
+/// learned in `term`. `leader` is the one that it knows now.
 pub fn of_member(
     cluster: ClusterId,
     id: MemberId,
     revision: i64,
     term: Term,
+    leader: Option<MemberId>,
 ) -> Option<ResponseHeader> {
     let (cluster_id, member_id, raft_term) = (cluster.0, id.0, term.0);
-    Some(ResponseHeader { cluster_id, member_id, revision, raft_term })
+    let leader_id = leader.map_or(0, |leader| leader.0);
+    Some(ResponseHeader { cluster_id, member_id, revision, raft_term, leader_id })
 }

@@ -248,7 +248,8 @@ fn leadership_is_moved_and_handed_over() {
         let term = from.status().await.unwrap().raft_term;
         assert_eq!(move_leader(&from, target).await, Ok(()));
         // The answer comes when the old leader knows the new one.
-        assert_eq!(from.status().await.unwrap().leader, target);
+        let status = from.status().await.unwrap();
+        assert_eq!((status.leader, status.header.unwrap().leader_id), (target, target));
         assert_eq!(cluster.leader().await, follower);
 
         let status = cluster.terminate(follower).await;

@@ -16,9 +16,9 @@ use crate::event::{Event, EventBatch, EventKind, History, HistoryError};
 
 /// The most events in a slice of work. Each may need a read from the disk.
 const SLICE_EVENTS: usize = Cost::SMALL.keys as usize;
-/// The maximum size of a fragment without its events: a header of four numbers, the watch ID and
+/// The maximum size of a fragment without its events: a header of five numbers, the watch ID and
 /// the fragment flag.
-const FRAGMENT_HEAD: usize = 2 + 4 * 11 + 11 + 2;
+const FRAGMENT_HEAD: usize = 2 + 5 * 11 + 11 + 2;
 
 /// Ascending positions in a batch of events.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]

@@ -670,8 +670,8 @@ fn fragments_stay_below_the_limit_and_hold_every_event_in_order() {
         prev_kv: None,
     };
     // The largest possible header and watch ID.
-    let (cluster_id, member_id, raft_term) = (u64::MAX, u64::MAX, u64::MAX);
-    let header = Some(ResponseHeader { cluster_id, member_id, revision: -1, raft_term });
+    let [cluster_id, member_id, raft_term, leader_id] = [u64::MAX; 4];
+    let header = Some(ResponseHeader { cluster_id, member_id, revision: -1, raft_term, leader_id });
     let head = WatchResponse { header, watch_id: -3, ..Default::default() };
     let mut random = Rng::with_seed(5);
     for limit in 100..400 {

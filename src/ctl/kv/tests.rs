@@ -6,8 +6,13 @@ use quorate_proto::KeyValue;
 use super::*;
 use crate::output::{Format, Printer};
 
-const HEADER: pb::ResponseHeader =
-    pb::ResponseHeader { cluster_id: 0xabc, member_id: u64::MAX, revision: 4, raft_term: 2 };
+const HEADER: pb::ResponseHeader = pb::ResponseHeader {
+    cluster_id: 0xabc,
+    member_id: u64::MAX,
+    revision: 4,
+    raft_term: 2,
+    leader_id: 0,
+};
 
 fn pair(key: &'static [u8], value: &'static [u8]) -> quorate_proto::KeyValueBytes {
     let (key, value) = (Bytes::from_static(key), Bytes::from_static(value));

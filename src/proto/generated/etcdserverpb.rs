@@ -10,6 +10,9 @@ pub struct ResponseHeader {
     pub revision: i64,
     #[prost(uint64, tag = "4")]
     pub raft_term: u64,
+    /// The leader that this member knows, or 0. etcd sends it since 3.8.
+    #[prost(uint64, tag = "5")]
+    pub leader_id: u64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RangeRequest {

@@ -59,11 +59,13 @@ fn fields(&self, out: &mut Object<'_>) { let _ = &out; if self.cluster_id != 0 {
 if self.member_id != 0 { out.uint64("member_id", self.member_id); }
 if self.revision != 0 { out.int64("revision", self.revision); }
 if self.raft_term != 0 { out.uint64("raft_term", self.raft_term); }
+if self.leader_id != 0 { out.uint64("leader_id", self.leader_id); }
  }
 fn field(&mut self, name: &str, seen: &mut u64, input: &mut Input<'_>) -> Result<bool, Error> { match name { "cluster_id" | "clusterId" => if input.first(seen, 0, name)? { self.cluster_id = input.uint64(name)?; }
 "member_id" | "memberId" => if input.first(seen, 1, name)? { self.member_id = input.uint64(name)?; }
 "revision" => if input.first(seen, 2, name)? { self.revision = input.int64(name)?; }
 "raft_term" | "raftTerm" => if input.first(seen, 3, name)? { self.raft_term = input.uint64(name)?; }
+"leader_id" | "leaderId" => if input.first(seen, 4, name)? { self.leader_id = input.uint64(name)?; }
  _ => return Ok(false) } Ok(true) }
 }
 impl Json for crate::etcdserverpb::RangeRequest {

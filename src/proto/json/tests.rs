@@ -23,8 +23,13 @@ fn replies_are_written_as_the_gateway_of_etcd_writes_them() {
         value: vec![0xfb, 0xff].into(),
         lease: -7,
     };
-    let header =
-        pb::ResponseHeader { cluster_id: u64::MAX, member_id: 1, revision: 3, raft_term: 2 };
+    let header = pb::ResponseHeader {
+        cluster_id: u64::MAX,
+        member_id: 1,
+        revision: 3,
+        raft_term: 2,
+        leader_id: 0,
+    };
     let reply = pb::RangeResponse {
         header: Some(header),
         kvs: vec![(&kv).into(), crate::KeyValueBytes::default()],

@@ -189,7 +189,7 @@ impl Member {
 
     /// Returns a response header with this revision and term.
     pub fn header_at(&self, revision: i64, term: Term) -> Option<pb::ResponseHeader> {
-        header::of_member(self.cluster_id(), self.id(), revision, term)
+        header::of_member(self.cluster_id(), self.id(), revision, term, self.leader())
     }
 
     /// Returns a response header with `revision`, and the term of the last applied entry.

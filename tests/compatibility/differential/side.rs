@@ -261,6 +261,8 @@ fn common_header(header: &mut Option<pb::ResponseHeader>) {
         for id in [&mut header.cluster_id, &mut header.member_id, &mut header.raft_term] {
             *id = u64::from(*id != 0);
         }
+        // etcd sends it only since 3.8.
+        header.leader_id = 0;
     }
 }
 

@@ -113,6 +113,7 @@ async fn a_setting_serves_the_status_and_nothing_else_without_a_login() {
             let answer = ask(&member, "/v3/maintenance/status", token, json!({})).await;
             assert_eq!(answer.status, status, "{flags:?} {answer:?}");
             assert_eq!(answer.json()["leader"].is_string(), status == 200);
+            assert_eq!(answer.json()["header"]["leader_id"], answer.json()["leader"]);
             for path in ["/v3/cluster/member/list", "/v3/maintenance/alarm", "/v3/maintenance/hash"]
             {
                 assert_ne!(ask(&member, path, token, json!({})).await.status, 200, "{path}");

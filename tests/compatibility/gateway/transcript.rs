@@ -85,6 +85,8 @@ impl Step {
 fn mask(value: &mut Value, own: &[&str]) {
     match value {
         Value::Object(fields) => {
+            // etcd sends it only since 3.8.
+            fields.remove("leader_id");
             for (name, value) in fields {
                 let masked = ["cluster_id", "member_id", "raft_term"].contains(&name.as_str())
                     || own.contains(&name.as_str());

@@ -59,6 +59,8 @@ fn change(id: &str) -> &'static Change {
 fn mask(value: &mut Value) {
     match value {
         Value::Object(fields) => {
+            // etcd sends it only since 3.8.
+            fields.remove("leader_id");
             for (name, value) in fields {
                 match value {
                     Value::String(_) | Value::Number(_) if OWN.contains(&name.as_str()) => {

@@ -880,6 +880,7 @@ async fn headers() {
         let status = api.maintenance.status(pb::StatusRequest {}).await.unwrap().into_inner();
         assert_eq!(status.header, Some(whole));
         assert_eq!((status.leader, status.raft_term), (whole.member_id, whole.raft_term));
+        assert_eq!(whole.leader_id, if kind.is_etcd() { 0 } else { status.leader });
         assert_eq!(status.version, "3.7.5");
         assert_eq!((status.db_size_quota, status.is_learner), (2_147_483_648, false));
         assert!(status.raft_index >= status.raft_applied_index && status.raft_applied_index > 0);

@@ -325,7 +325,7 @@ impl Stage {
     fn members_in(&self, bytes: &[u8]) -> String {
         let list = pb::MemberListResponse::decode(bytes).expect("a list of members");
         let mut header = list.header.expect("a response has a header");
-        header.raft_term = 0;
+        (header.raft_term, header.leader_id) = (0, 0);
         let members = list.members.iter().map(|member| format!("{member:?}"));
         let mut lines: Vec<_> = members.map(|line| self.normal(&line)).collect();
         lines.sort();

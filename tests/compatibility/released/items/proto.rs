@@ -95,7 +95,7 @@ mod of_etcdserverpb {
     use super::*;
 
     structs! {
-        ResponseHeader { cluster_id: u64, member_id: u64, revision: i64, raft_term: u64 }
+        ResponseHeader { cluster_id: u64, member_id: u64, revision: i64, raft_term: u64, leader_id: u64 }
         RangeRequest { key: Bytes, range_end: Bytes, limit: i64, revision: i64, sort_order: i32, sort_target: i32,
             serializable: bool, keys_only: bool, count_only: bool, min_mod_revision: i64, max_mod_revision: i64,
             min_create_revision: i64, max_create_revision: i64 }
