@@ -372,7 +372,7 @@ impl Report {
         };
         let others = names(&|_, it| it.product != "etcd" && !it.signs.holds_version);
         if !holders.is_empty() && !others.is_empty() {
-            text += &format!(" It is not held by {others}, so keep a member that holds it.");
+            text += &format!(" It is not held by {others}.");
         }
         let converted = names(&|_, it| it.engine.as_ref().is_some_and(|engine| engine != "bbolt"));
         if !converted.is_empty() {
@@ -489,7 +489,6 @@ async fn hash_of(
     Ok(asked.await?.1.client.call(once, &pb::HashKvRequest { revision }).await?)
 }
 
-/// Adds a directory to `found`, or recursively its children if they account for most of its size.
 /// Says what the hold of the cluster version `version` restricts, and how it ends.
 fn under_the_hold(version: &str) -> String {
     let at_this_version = match version {
@@ -502,11 +501,12 @@ fn under_the_hold(version: &str) -> String {
     };
     format!(
         " Under the hold, at most 1,000 leases expire in a second, and a transaction may not put a \
-         key after it has deleted everything from there on. {at_this_version}To end the hold, \
+         key that it has deleted by an open-ended range. {at_this_version}To end the hold, \
          restart each member with --hold-cluster-version=false."
     )
 }
 
+/// Adds a directory to `found`, or recursively its children if they account for most of its size.
 fn add_deepest(directory: &Directory, found: &mut Vec<Prefix>) {
     let Directory { prefix, keys, bytes, children, .. } = directory;
     if children.iter().map(|child| child.bytes).sum::<u64>() > bytes / 2 {

@@ -209,7 +209,7 @@ fn check_hold(cluster: &Cluster, old: &Member) -> Result<(), Failure> {
     if is_held && rest().any(Member::runs_quorate) && !rest().any(|it| keeps_version(cluster, it)) {
         let name = old.called();
         return Err(refusal(format!("{name} is the last member that holds the cluster version")).hint(
-            "start another member with --hold-cluster-version, or end the hold on purpose with `member remove`",
+            "start another member without --hold-cluster-version=false, or end the hold on purpose with `member remove`",
         ));
     }
     Ok(())

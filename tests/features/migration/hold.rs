@@ -225,6 +225,20 @@ fn at_version_3_4_a_password_enters_the_wal_only_on_request() {
 }
 
 #[test]
+fn the_hold_of_a_deployers_peer_lets_no_password_into_the_wal() {
+    needs::require!(Slow);
+    let Some(etcd) = etcd("3.4") else { return };
+    rig::run(async {
+        let mut cluster = start(Some(&etcd), 3, &[]).await;
+        for (node, flag) in [(0, "--under-deployer"), (1, "--under-deployer"), (2, END)] {
+            swap(&mut cluster, node, &[flag]).await;
+        }
+        let output = ctl(&cluster.client_ports()[2..], "user add new:secret", "");
+        assert!(String::from_utf8_lossy(&output.stderr).contains(END), "{output:?}");
+    });
+}
+
+#[test]
 fn v2_keys_keep_etcd_3_7_from_taking_the_data_back() {
     let Some(etcd) = etcd("3.5.18") else { return };
     rig::run(async {

@@ -62,14 +62,10 @@ impl Shared {
             || self.has_holding_peer()
     }
 
-    /// Whether the operator has set the hold on this member, or on a peer as far as it knows.
+    /// Whether the operator has set the hold on this member. A peer's hold does not count, because
+    /// a deployer's default is announced like the flag.
     pub fn is_hold_asked(&self) -> bool {
-        match self.hold {
-            Hold::Asked => true,
-            // The peers have the same default, and announce it like the flag.
-            Hold::Deployer => false,
-            Hold::Default | Hold::Ended => self.has_holding_peer(),
-        }
+        self.hold == Hold::Asked
     }
 
     fn has_holding_peer(&self) -> bool {

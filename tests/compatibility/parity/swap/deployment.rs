@@ -25,7 +25,6 @@ use crate::kit::rig::program::Program as Members;
 use crate::kit::rig::{TIMEOUT, wait_for};
 
 pub const OPEN_LIST: &str = "--member-list-without-login";
-const HOLD: &str = "--hold-cluster-version";
 /// What a program has lost if it does not work after its own restart.
 pub const START: &str = "start";
 /// The end of the name of a thing that is judged after its program's token has become useless.
@@ -149,7 +148,7 @@ impl Deployment {
         if let Some(quorate) = quorate {
             let member = &mut self.cluster.members[node];
             member.binary = Some(quorate.into());
-            member.args = [HOLD].iter().chain(flags).map(ToString::to_string).collect();
+            member.args = flags.iter().map(ToString::to_string).collect();
         }
         self.cluster.run(node);
         log_in(&mut self.observer, self.login, node).await;
