@@ -4,7 +4,7 @@
 //! A command reads its arguments (`parser`), calls the servers (`session`) and prints the reply
 //! (`output`). The output depends only on the reply and the flags.
 
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 
 mod auth;
 mod backup;

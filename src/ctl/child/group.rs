@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 use std::future::poll_fn;
 use std::os::unix::process::CommandExt;
-use std::process::ExitStatus;
+use std::process::{Command, ExitStatus};
 use std::task::Poll;
 use std::time::Duration;
 
@@ -29,6 +29,13 @@ fn is_ignored(kind: Signal) -> bool {
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
     let mask = mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok());
     mask.is_some_and(|mask| mask >> (kind as u32 - 1) & 1 == 1)
+}
+
+/// A SIGKILL cannot be forwarded, and would leave the program running without its lock.
+#[expect(unsafe_code, reason = "only the child can ask for this signal")]
+fn dying_with_us(command: &mut Command) -> &mut Command {
+    // SAFETY: the closure makes one system call, and does not allocate.
+    unsafe { command.pre_exec(|| Ok(nix::sys::prctl::set_pdeathsig(Signal::SIGKILL)?)) }
 }
 
 async fn end(group: Pid) {
@@ -71,7 +78,7 @@ pub async fn run_until(
     // If this process were suspended, it would lose the lock while the child keeps running.
     let _ignored = listen(Signal::SIGTSTP)?;
     let (_, changes) = listen(Signal::SIGCHLD)?;
-    let (id, exit) = started(prepared(command, variables)?.process_group(0))?;
+    let (id, exit) = started(dying_with_us(&mut prepared(command, variables)?).process_group(0))?;
     let group = Pid::from_raw(id as i32);
     let forward = poll_fn(|cx| {
         for (kind, listener) in &mut signals {

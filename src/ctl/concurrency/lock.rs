@@ -24,8 +24,8 @@ pub struct LockArgs {
     /// Session TTL in seconds, after which the lock is released if this process dies
     #[arg(long, value_name = "int", default_value_t = 10)]
     ttl: i64,
-    /// Also end the processes that outlive the command. With --kill-on-loss=false, the command may
-    /// use the terminal, and goes on after the loss of the lock
+    /// By default, the command is ended when the lock is lost. With false it goes on, and may use
+    /// the terminal. With true, the processes that it leaves behind are ended too
     #[arg(long, action = ArgAction::Set, num_args = 0..=1, require_equals = true)]
     #[arg(value_name = "BOOL", default_missing_value = "true", value_parser = boolean)]
     kill_on_loss: Option<bool>,

@@ -44,8 +44,8 @@ impl LeaseSession {
         [name, format!("/{:x}", self.lease).as_bytes()].concat().into()
     }
 
-    /// Waits until `key`, which was first in its queue at `revision`, is deleted, or until the lease
-    /// can no longer be renewed. The latter covers the case where no server is reachable.
+    /// Waits until `key`, which was first in its queue at `revision`, is deleted, or until the
+    /// lease can no longer be renewed. The latter covers the case where no server is reachable.
     async fn lost(&mut self, key: &Bytes, revision: i64) {
         tokio::select! {
             // The task never panics, and is never aborted.

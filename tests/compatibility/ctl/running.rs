@@ -159,6 +159,16 @@ async fn work_ends_with_its_lock() {
     until(ours, "l/", |lines| lines.is_empty()).await;
 }
 
+/// The command holds the output open for as long as it lives.
+#[tokio::test]
+async fn work_ends_when_ctl_is_killed() {
+    let script = "echo ready; kill -KILL $PPID; exec sleep 1000";
+    let ours = side().await;
+    let holder = Running::start(ours.command(&["lock", "l", "--", "sh", "-c", script]));
+    let (lines, _, code) = holder.end();
+    assert_eq!((lines, code), (vec!["ready".to_owned()], None));
+}
+
 #[tokio::test]
 async fn a_command_that_goes_on_without_its_lock_is_warned_of() {
     let ours = &side().await;
