@@ -20,7 +20,8 @@ pub enum Exit {
     Unsupported = 4,
     /// The server cancelled a watch, or a snapshot was not saved.
     Interrupted = 5,
-    /// Some of the requested keys were not restored or exported, or some steps not made. etcdctl's codes end at 6.
+    /// Some of the requested keys were not restored or exported, or some steps not made. etcdctl's
+    /// codes end at 6.
     Incomplete = 7,
     /// The store differs from a file.
     Differs = 8,

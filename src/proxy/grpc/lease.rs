@@ -1,6 +1,6 @@
 //! Lease keep-alives. Clients that renew the same lease concurrently share one upstream call. It
-//! begins after all their requests, because an earlier answer may call a lease gone that was granted
-//! since.
+//! begins after all their requests, because an earlier answer may call a lease gone that was
+//! granted since.
 //!
 //! Each renewal is a separate call rather than a message on a shared stream, because a member
 //! blocks a stream while one of its leases is expiring.
@@ -106,7 +106,8 @@ impl Renewals {
         outcome
     }
 
-    /// Returns the clients of the next renewal. If there are none, no renewal is in flight any more.
+    /// Returns the clients of the next renewal. If there are none, no renewal is in flight any
+    /// more.
     fn take_waiting(&self, lock: &(Caller, i64)) -> Option<Vec<oneshot::Sender<Outcome>>> {
         let mut under_way = self.0.lock();
         let waiting = std::mem::take(under_way.get_mut(lock)?);

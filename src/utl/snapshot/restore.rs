@@ -111,7 +111,7 @@ pub fn summary(restored: &Restored, seconds: f64, plan: &Plan) -> String {
         amount => format!(
             "\nnote: the revision is raised by {amount}, and all earlier ones are compacted. Every member needs the \
              same amount, also one that etcdutl restores. If an earlier recovery has raised the revision since this \
-             backup was made, restore again with the sum of both amounts"
+             backup was made, restore again with --mark-compacted, and the sum of both amounts as --bump-revision"
         ),
     });
     text

@@ -458,7 +458,8 @@ impl Handler<TryRenew> for LeaseManager {
         let renew = |id| match self.lessor.renew(id, now) {
             Renewal::Renewed { ttl } => Some((id, ttl)),
             Renewal::Checkpointed => {
-                // The follower asks again for this lease alone, and the lease has to last until then.
+                // The follower asks again for this lease alone, and the lease has to last until
+                // then.
                 self.clear_checkpoint(id, oneshot::channel().0, ctx);
                 None
             }

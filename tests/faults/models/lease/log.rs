@@ -13,7 +13,8 @@ pub enum Request {
     Grant,
     /// A client's revoke.
     Revoke,
-    /// A lessor's revoke. Only the properties read for which lease it was decided: see [`lease_of`].
+    /// A lessor's revoke. Only the properties read for which lease it was decided: see
+    /// [`lease_of`].
     Expiry {
         of: Option<usize>,
     },

@@ -4,11 +4,12 @@
 //! A lease is called gone only if it was. An expiry ends only the lease that has expired.
 //!
 //! The real `Lessor` keeps the deadlines, the real `Rounds` and `Confirmation` say when a
-//! keep-alive may be answered, and the real `LeaseTable` and `Unseen` say whether a lease exists and
-//! what the leader may propose. Raft is reduced to what the model of the log checks: only the newest
-//! leader gets a round answered, or an entry committed. Any member may be elected at any moment,
-//! which includes fast elections and transfers, and its predecessor may never learn of it. Any step
-//! may be delayed for any time, which includes slow links, full mailboxes and paused processes.
+//! keep-alive may be answered, and the real `LeaseTable` and `Unseen` say whether a lease exists
+//! and what the leader may propose. Raft is reduced to what the model of the log checks: only the
+//! newest leader gets a round answered, or an entry committed. Any member may be elected at any
+//! moment, which includes fast elections and transfers, and its predecessor may never learn of it.
+//! Any step may be delayed for any time, which includes slow links, full mailboxes and paused
+//! processes.
 //!
 //! `steps.rs` has the protocol. A TTL query that finds no lease takes the steps of a keep-alive
 //! that finds none. Forwarding by followers and restarts are left out.
