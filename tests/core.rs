@@ -11,6 +11,7 @@ mod faults {
 
 mod internals {
     pub mod mvcc;
+    pub mod older_etcd;
     pub mod raft_cluster;
     pub mod script_runner;
 }

@@ -12,6 +12,7 @@ mod compatibility {
     pub mod gateway;
     pub mod kubernetes;
     pub mod libraries;
+    pub mod mixed;
     pub mod older;
     pub mod parity;
     pub mod released {

@@ -17,6 +17,8 @@ use quorate_proto::{etcdserverpb as pb, membershippb};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::membership::null_is_empty;
+use crate::deep_txn::DeepTxn;
+use crate::lenient;
 
 /// A request with the header that every entry carries.
 #[derive(Clone, PartialEq, Debug)]
@@ -31,23 +33,10 @@ pub struct LoggedCommand {
     pub command: Command,
 }
 
-/// prost tells its limit on nesting only by the text, which then names each of the levels.
-fn explained(error: &DecodeError) -> String {
-    let text = error.to_string();
-    if text.ends_with("recursion limit reached") {
-        let levels = crate::txn_outline::NESTED_MAX;
-        format!(
-            "it nests more than {levels} transactions, which only etcd can apply. Start etcd on this directory"
-        )
-    } else {
-        text
-    }
-}
-
 /// Why a log entry cannot be understood.
 #[derive(thiserror::Error, Debug)]
 pub enum CommandError {
-    #[error("log entry does not decode as a request: {}", explained(.0))]
+    #[error("log entry does not decode as a request: {0}")]
     Malformed(#[from] DecodeError),
     /// Every release of etcd panics on such an entry, because skipping it would diverge from the
     /// other members.
@@ -62,6 +51,7 @@ pub enum CommandError {
 pub const ROOM: usize = 64;
 
 const HEADER_TAG: u32 = 100;
+const TXN_TAG: u32 = 6;
 const OLD_ID_TAG: u32 = 1;
 
 macro_rules! requests {
@@ -69,40 +59,52 @@ macro_rules! requests {
         /// The requests that travel through the raft log.
         #[derive(Clone, PartialEq, Debug)]
         pub enum Command {
-            $($variant($message)),*
+            $($variant($message),)*
+            DeepTxn(DeepTxn),
         }
 
         impl Command {
             /// The request's name in metrics.
             pub const fn name(&self) -> &'static str {
                 match self {
-                    $(Command::$variant(_) => stringify!($variant)),*
+                    $(Command::$variant(_) => stringify!($variant),)*
+                    Command::DeepTxn(_) => "Txn",
                 }
             }
 
             fn tag(&self) -> u32 {
                 match self {
-                    $(Command::$variant(_) => $tag),*
+                    $(Command::$variant(_) => $tag,)*
+                    Command::DeepTxn(_) => TXN_TAG,
                 }
             }
 
             fn body_len(&self) -> usize {
                 match self {
-                    $(Command::$variant(m) => m.encoded_len()),*
+                    $(Command::$variant(m) => m.encoded_len(),)*
+                    Command::DeepTxn(txn) => txn.data.len(),
                 }
             }
 
             fn encode_body(&self, buf: &mut BytesMut) {
                 match self {
-                    $(Command::$variant(m) => m.encode_raw(buf)),*
+                    $(Command::$variant(m) => m.encode_raw(buf),)*
+                    Command::DeepTxn(txn) => buf.extend_from_slice(&txn.data),
                 }
             }
 
             fn decode_body(tag: u32, body: Bytes) -> Result<Option<Command>, DecodeError> {
-                Ok(Some(match tag {
-                    $($tag => Command::$variant(<$message>::decode(body)?),)*
+                let command = match tag {
+                    $($tag => match <$message>::decode(body.clone()) {
+                        Ok(message) => Ok(Command::$variant(message)),
+                        Err(error) if tag == TXN_TAG => {
+                            DeepTxn::decode(body).map(Command::DeepTxn).ok_or(error)
+                        }
+                        Err(error) => lenient::decode(&body).map(Command::$variant).ok_or(error),
+                    },)*
                     _ => return Ok(None),
-                }))
+                };
+                command.map(Some)
             }
         }
     };
@@ -140,6 +142,43 @@ requests! {
     1301 ClusterMemberAttrSet(membershippb::ClusterMemberAttrSetRequest),
     1302 DowngradeInfoSet(membershippb::DowngradeInfoSetRequest),
     9900 DowngradeVersionTest(pb::DowngradeVersionTestRequest),
+}
+
+impl Command {
+    /// Whether the request can change users or roles, or switch authentication.
+    pub fn changes_users(&self) -> bool {
+        matches!(
+            self,
+            Command::AuthEnable(_)
+                | Command::AuthDisable(_)
+                | Command::AuthUserAdd(_)
+                | Command::AuthUserDelete(_)
+                | Command::AuthUserChangePassword(_)
+                | Command::AuthUserGrantRole(_)
+                | Command::AuthUserRevokeRole(_)
+                | Command::AuthRoleAdd(_)
+                | Command::AuthRoleDelete(_)
+                | Command::AuthRoleGrantPermission(_)
+                | Command::AuthRoleRevokePermission(_)
+        )
+    }
+
+    /// Whether the request can change the v3 keys or their history.
+    pub fn changes_keys(&self) -> bool {
+        matches!(
+            self,
+            Command::Put(_)
+                | Command::DeleteRange(_)
+                | Command::Txn(_)
+                | Command::DeepTxn(_)
+                | Command::Compaction(_)
+                | Command::LeaseRevoke(_)
+        )
+    }
+
+    pub fn changes_keys_or_users(&self) -> bool {
+        self.changes_keys() || self.changes_users()
+    }
 }
 
 impl LoggedCommand {
@@ -269,7 +308,8 @@ impl LoggedCommand {
                     }
                     let body = data.split_to(len as usize);
                     if tag == HEADER_TAG {
-                        header = pb::RequestHeader::decode(body)?;
+                        header = pb::RequestHeader::decode(body.clone())
+                            .or_else(|error| lenient::decode(&body).ok_or(error))?;
                     } else if let Some(decoded) = Command::decode_body(tag, body)? {
                         command = Some(decoded);
                     }
@@ -416,17 +456,6 @@ mod tests {
 
     fn put(key: &'static str) -> Command {
         Command::Put(pb::PutRequest { key: key.into(), value: "v".into(), ..Default::default() })
-    }
-
-    #[test]
-    fn a_transaction_that_only_etcd_can_decode_names_the_way_out() {
-        let nested = |txn, _| {
-            let request = Some(pb::request_op::Request::RequestTxn(txn));
-            pb::TxnRequest { success: vec![pb::RequestOp { request }], ..Default::default() }
-        };
-        let txn = (0..60).fold(pb::TxnRequest::default(), nested);
-        let error = LoggedCommand::decode(LoggedCommand::new(1, Command::Txn(txn)).encode());
-        assert!(error.unwrap_err().to_string().ends_with("Start etcd on this directory"));
     }
 
     #[test]

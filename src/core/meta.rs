@@ -11,6 +11,14 @@ pub const TERM: &[u8] = b"term";
 /// The voters and learners, see [`conf_state_json`].
 pub const CONF_STATE: &[u8] = b"confState";
 
+/// What this member knows of the older etcds in its cluster. No snapshot has this row.
+pub const ETCD_MEMBERS: &[u8] = b"quorateEtcdMembers";
+
+/// Whether the row `key` of the table `meta` describes only the member that has written it.
+pub fn is_private(key: &[u8]) -> bool {
+    key == crate::mvcc::saved_index::MARKS || key == ETCD_MEMBERS
+}
+
 /// Encodes the configuration as etcd stores it, omitting empty lists.
 pub fn conf_state_json(conf_state: &raftpb::ConfState) -> Vec<u8> {
     let mut map = serde_json::Map::new();

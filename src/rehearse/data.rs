@@ -14,6 +14,7 @@ use quorate_core::apply::StateMachine;
 use quorate_core::auth::{self, AuthStore};
 use quorate_core::bbolt::DIGEST_BYTES;
 use quorate_core::cluster::membership::{Membership, server_version};
+use quorate_core::lenient;
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::compact::SCHEDULED;
 use quorate_core::mvcc::encoding::parse_revision_key;
@@ -101,7 +102,9 @@ fn scan(
 fn decode_all<M: Message + Default>(view: &dyn View, table: Table) -> Result<Vec<M>, Stop> {
     let mut all = Vec::new();
     scan(view, table, |_, value| {
-        all.push(M::decode(value)?);
+        all.push(
+            lenient::decode(&value.to_vec().into()).ok_or_else(|| failed("it does not decode"))?,
+        );
         Ok(())
     })?;
     Ok(all)
@@ -174,7 +177,7 @@ impl Rows {
         equal("the number of users", self.users.len(), auth.user_names().len())?;
         equal("the number of roles", self.roles.len(), auth.role_names().len())?;
         for user in &self.users {
-            let name = String::from_utf8_lossy(&user.name);
+            let name = lenient::escaped(&user.name);
             let can_log_in = self.auth_enabled && !user.options.is_some_and(|it| it.no_password);
             let stored = (Some(user.roles.clone()), can_log_in.then_some(&user.password));
             let found = (auth.user_roles(&name).ok(), auth.password_of(&name).ok());
@@ -182,7 +185,7 @@ impl Rows {
         }
         // The root role has all permissions, regardless of its stored row.
         for role in self.roles.iter().filter(|role| role.name != "root") {
-            let name = String::from_utf8_lossy(&role.name);
+            let name = lenient::escaped(&role.name);
             let found = auth.role_permissions(&name).ok();
             equal(format_args!("role {name:?}"), Some(&role.key_permission), found.as_ref())?;
         }

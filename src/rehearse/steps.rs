@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 
 use quorate_backup::read::Replayer;
 use quorate_config::Config;
+use quorate_core::apply::Effects;
 use quorate_core::cluster::membership::Version;
 use quorate_core::types::MemberId;
 use quorate_ctl::size;
@@ -222,6 +223,12 @@ impl<'a> Rehearsal<'a> {
             let has_auth = copy.machine.auth.enabled();
             self.report.clients = differences::for_clients(release, self.config.as_ref(), has_auth);
         }
+
+        // Apply the entries as the running member does.
+        let own = self.live.map(|live| (MemberId(live.header().member_id), self.version));
+        copy.machine.change_etcds(&mut Effects::default(), |etcds, machine| {
+            etcds.settle(&own.into_iter().collect(), &machine.members);
+        });
 
         let directories = self.directories(&copy);
         let replayed = self.live().and_then(|live| {

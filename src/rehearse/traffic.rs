@@ -172,9 +172,8 @@ fn is_v2(entry: &raftpb::Entry) -> bool {
 }
 
 fn may_change_keys(entry: &raftpb::Entry) -> bool {
-    use Command::{DeleteRange, LeaseRevoke, Put, Txn};
     LoggedCommand::decode(entry.data.clone())
-        .is_ok_and(|it| matches!(it.command, Put(_) | DeleteRange(_) | Txn(_) | LeaseRevoke(_)))
+        .is_ok_and(|it| it.command.changes_keys() && !matches!(it.command, Command::Compaction(_)))
 }
 
 /// Compares the HashKV of the history up to `revision` with the running member's.

@@ -11,6 +11,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use prost::Message;
+use quorate_core::command::LoggedCommand;
+use quorate_core::raft::confchange;
 use quorate_core::wal::{Decoder, RecordKind, SegmentName, Step, first_segment};
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::FileError;
@@ -46,7 +48,8 @@ pub fn owner(dir: &Path) -> Result<walpb::Metadata, Stop> {
 }
 
 /// Verifies the checksums of all segments, including those that Quorate no longer needs, because
-/// etcd reads them all at each start.
+/// etcd reads them all at each start. Also checks that Quorate can read each entry, since a start
+/// replays entries that are older than the snapshot of a rehearsal.
 pub fn verify(dir: &Path, is_running: bool) -> Result<String, Stop> {
     let names = segments(dir).map_err(Stop::into_not_made)?;
     let none = || not_made(format!("{} holds no WAL", dir.display()));
@@ -59,7 +62,9 @@ pub fn verify(dir: &Path, is_running: bool) -> Result<String, Stop> {
     let mut records = Records::open(dir, *first)?;
     let mut next = || match records.next() {
         Err(stop) if stop.status == Status::Failed => Err(damaged(stop)),
-        read => Ok(read?.is_some() && records.name <= *last),
+        Err(stop) => Err(stop),
+        Ok(Some((RecordKind::Entry, data))) => check_entry(&data).map(|()| records.name <= *last),
+        Ok(record) => Ok(record.is_some() && records.name <= *last),
     };
     while next()? {
         check_signal()?;
@@ -73,6 +78,29 @@ pub fn verify(dir: &Path, is_running: bool) -> Result<String, Stop> {
         }
     }
     Ok(format!("all records of the member's WAL match their checksums (segments: {})", names.len()))
+}
+
+/// Fails if the state machine would stop at this entry.
+fn check_entry(record: &[u8]) -> Result<(), Stop> {
+    let entry = raftpb::Entry::decode(record)?;
+    let read = match entry.r#type() {
+        raftpb::EntryType::EntryNormal if entry.data.is_empty() => Ok(()),
+        raftpb::EntryType::EntryNormal => {
+            LoggedCommand::decode(entry.data).map(drop).map_err(|error| error.to_string())
+        }
+        raftpb::EntryType::EntryConfChange => {
+            confchange::decode(&entry.data).map(drop).map_err(|error| error.to_string())
+        }
+        raftpb::EntryType::EntryConfChangeV2 => {
+            Err("it is a joint configuration change".to_owned())
+        }
+    };
+    read.map_err(|why| {
+        failed(format!(
+            "Quorate cannot start on this directory, because of entry {} of its WAL: {why}. Replace the member first",
+            entry.index
+        ))
+    })
 }
 
 struct Records {
@@ -234,14 +262,17 @@ impl WalTail {
 
 #[cfg(test)]
 mod tests {
+    use quorate_core::command::Command;
     use quorate_core::wal::Encoder;
+    use quorate_proto::etcdserverpb::PutRequest;
 
     use super::*;
 
     /// Encodes `(index, term)` of each entry, and then the commit index.
     fn append(encoder: &mut Encoder, entries: &[(u64, u64)], commit: u64, out: &mut Vec<u8>) {
         for &(index, term) in entries {
-            let data = vec![7; 100].into();
+            let put = PutRequest { value: vec![7; 91].into(), ..Default::default() };
+            let data = LoggedCommand::new(1, Command::Put(put)).encode();
             encoder.entry(&raftpb::Entry { index, term, data, ..Default::default() }, out);
         }
         encoder.hard_state(&raftpb::HardState { commit, ..Default::default() }, out);
@@ -284,6 +315,19 @@ mod tests {
         write(dir.path(), 0, 0, &bytes);
         let stop = WalTail::open(dir.path(), 2).unwrap().next().unwrap_err();
         assert!(stop.reason.contains("got a snapshot"), "{stop:?}");
+    }
+
+    #[test]
+    fn an_old_entry_that_would_stop_a_start_fails_the_verification() {
+        let (dir, mut encoder, mut bytes) =
+            (tempfile::tempdir().unwrap(), Encoder::new(0), Vec::new());
+        // The only field is a request with a number that no release has.
+        let data = b"\xfa\x7f\x00"[..].into();
+        encoder.entry(&raftpb::Entry { index: 1, term: 1, data, ..Default::default() }, &mut bytes);
+        append(&mut encoder, &[(2, 1)], 2, &mut bytes);
+        write(dir.path(), 0, 0, &bytes);
+        let stop = verify(dir.path(), true).unwrap_err();
+        assert!(stop.status == Status::Failed && stop.reason.contains("entry 1"), "{stop:?}");
     }
 
     #[test]

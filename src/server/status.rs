@@ -136,6 +136,8 @@ statuses! {
     not_leader = FailedPrecondition "etcdserver: not leader";
     leader_changed = Unavailable "etcdserver: leader changed" as Interrupted;
     stopped = Unavailable "etcdserver: server stopped" as Stopped;
+    /// Specific to Quorate, beside an older etcd.
+    may_differ = Unavailable "etcdserver: member may differ from the etcd members, and serves no keys; use another endpoint";
     /// Specific to Quorate, because etcd does not repair itself.
     damaged = Unavailable "etcdserver: member is damaged and under repair; use another endpoint";
     /// Specific to Quorate's `--audit-log-strict`. The request has not started.
@@ -350,6 +352,7 @@ impl IntoStatus for ApplyError {
             }
             ApplyError::Lease(LeaseError::Exists(_)) => lease_exist(),
             ApplyError::Lease(LeaseError::TtlTooLarge { .. }) => lease_ttl_too_large(),
+            ApplyError::Unknown => timeout(),
             ApplyError::NoSpace => no_space(),
             ApplyError::Corrupt => corrupt(),
             ApplyError::Auth(error) => error.into_status(),
@@ -430,6 +433,7 @@ impl From<RequestError> for Status {
                 status.set_source(Arc::new(error));
                 status
             }
+            RequestError::InDoubt => may_differ(),
             RequestError::TimedOut => timeout(),
             RequestError::LeaderFailed => timeout_due_to_leader_fail(),
             RequestError::ConnectionLost => timeout_due_to_connection_lost(),

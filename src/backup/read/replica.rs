@@ -7,7 +7,7 @@ use std::ops::ControlFlow;
 use bytes::Bytes;
 use engine_api::Table;
 use prost::Message;
-use quorate_core::apply::StateMachine;
+use quorate_core::apply::{Effects, Peers, StateMachine};
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::digest::{self, StateDigests};
 use quorate_core::backup::layout::{HistoryId, LogName, Name, SnapshotName};
@@ -104,6 +104,10 @@ impl Backup {
             StateMachine::restore(&*engine.view()?, blank, manifest.ttl_min, server_version());
         let restored = restored.map_err(|error| damaged(&error))?;
         let mut machine = restored.machine;
+        // A member ships a new snapshot after any entry that it has applied by an etcd's rules.
+        machine.change_etcds(&mut Effects::default(), |etcds, machine| {
+            etcds.settle(&Peers::new(), &machine.members)
+        });
         machine.v2 = v2::Store::recover(&json).map_err(|error| damaged(&error))?;
         if (machine.applied().0, machine.store.now().revision())
             != (name.point.index, name.point.revision)

@@ -1,8 +1,7 @@
-//! Executes the request of an entry.
+//! Executes the request of an entry, once `admission.rs` has let it through.
 //!
-//! The checks run in etcd's order: the CORRUPT alarm, the NOSPACE alarm, the user's permission.
-//! Then the request runs. It changes the state in memory, adds the changed rows to the next engine
-//! batch, and records its effects.
+//! The request changes the state in memory, adds the changed rows to the next engine batch, and
+//! records its effects.
 
 use engine_api::{Batch, Table};
 use quorate_proto::etcdserverpb as pb;
@@ -12,42 +11,38 @@ use quorate_proto::membershippb::{
     ClusterMemberAttrSetRequest, ClusterVersionSetRequest, DowngradeInfoSetRequest,
 };
 
+use super::etcd_members::AlarmSwitch;
 use super::{ApplyError, Effects, Fatal, LeaseChange, Reply, StateMachine, TokenChange};
 use crate::alarm::Alarms;
-use crate::auth::access::{self, Caller};
 use crate::auth::password::Salt;
 use crate::auth::{AuthError, AuthStore};
 use crate::cluster::cluster_version::{self, CLUSTER_VERSION};
 use crate::cluster::downgrade::{self, DOWNGRADE};
 use crate::cluster::membership::Version;
 use crate::cluster::storage_version;
-use crate::command::{Command, LoggedCommand, V2Request};
+use crate::command::{Command, V2Request};
 use crate::header::header;
 use crate::lease::LeaseTable;
 use crate::mvcc::compact::SCHEDULED;
 use crate::mvcc::encoding::revision_key;
 use crate::mvcc::txn::{Txn, TxnError};
 use crate::mvcc::{ReadError, ValueReader};
-use crate::quota;
 use crate::types::{Index, LeaseId, MemberId, Revision};
 
 impl StateMachine {
-    /// Executes the request of the entry at `index`. `has_waiter` says whether a caller on this
+    /// Executes a request. `salt` names its entry, and `has_waiter` says whether a caller on this
     /// member waits for the reply.
     pub(super) fn execute(
         &mut self,
         values: &ValueReader<'_>,
-        index: Index,
-        LoggedCommand { id, username, auth_revision, command }: LoggedCommand,
+        salt: Salt,
+        command: Command,
         has_waiter: bool,
         effects: &mut Effects,
     ) -> Result<Result<Reply, ApplyError>, Fatal> {
-        let caller = Caller { username, revision: auth_revision };
-        if let Err(refusal) = self.admit(&command, &caller) {
-            return Ok(Err(refusal));
-        }
-        let salt = Salt { id, index: index.0 };
+        let index = Index(salt.index);
         Ok(match command {
+            Command::DeepTxn(_) => unreachable!("it is flattened before it is admitted"),
             Command::V2(request) => self.request_v2(&request, effects),
             Command::Put(put) => {
                 split_fatal(self.begin_txn(values, has_waiter, effects).put(&put))?.map(Reply::Put)
@@ -120,31 +115,6 @@ impl StateMachine {
                 self.auth(effects, |auth, batch| auth.role_revoke_permission(&revoke, batch))
             }
         })
-    }
-
-    /// Refuses a request while an alarm forbids it, or if its caller lacks the permission.
-    fn admit(&self, command: &Command, caller: &Caller) -> Result<(), ApplyError> {
-        if self.alarms.any(AlarmType::Corrupt)
-            && matches!(
-                command,
-                Command::Put(_)
-                    | Command::Range(_)
-                    | Command::DeleteRange(_)
-                    | Command::Txn(_)
-                    | Command::Compaction(_)
-                    | Command::LeaseGrant(_)
-                    | Command::LeaseRevoke(_)
-            )
-        {
-            return Err(ApplyError::Corrupt);
-        }
-        if self.alarms.any(AlarmType::Nospace) && quota::cost(command) > 0 {
-            return Err(ApplyError::NoSpace);
-        }
-        if self.auth.enabled() {
-            self.auth.check(caller, &access::need_of_entry(command), &self.leases)?;
-        }
-        Ok(())
     }
 
     /// Returns a response header with the current revision.
@@ -268,6 +238,9 @@ impl StateMachine {
     ) -> Result<Reply, ApplyError> {
         let member = MemberId(request.member_id);
         let this = pb::AlarmMember { member_id: request.member_id, alarm: request.alarm };
+        let kinds =
+            |alarms: &Alarms| [AlarmType::Nospace, AlarmType::Corrupt].map(|it| alarms.any(it));
+        let before = kinds(&self.alarms);
         let alarms = match AlarmAction::try_from(request.action) {
             Ok(AlarmAction::Get) => {
                 let all = request.alarm == AlarmType::None as i32;
@@ -292,6 +265,15 @@ impl StateMachine {
             }
             Err(_) => return Err(ApplyError::UnknownAlarmAction(request.action)),
         };
+        let switch = match (before, kinds(&self.alarms)) {
+            (before, after) if before == after => None,
+            ([false, _], [true, _]) => Some(AlarmSwitch::Nospace),
+            ([_, false], [_, true]) => Some(AlarmSwitch::Corrupt),
+            _ => Some(AlarmSwitch::Disarmed),
+        };
+        if let Some(switch) = switch {
+            self.change_etcds(effects, |etcds, this| etcds.switch_alarms(switch, &this.alarms));
+        }
         Ok(Reply::Alarm(pb::AlarmResponse { header: self.header(), alarms }))
     }
 
@@ -327,6 +309,12 @@ impl StateMachine {
         if known.is_some() {
             self.store_member(id);
             effects.members = true;
+        }
+        // A member publishes its attributes at each start.
+        let etcds = Vec::from_iter(self.etcds.releases(&self.members).map(|(etcd, _)| etcd));
+        if !etcds.is_empty() && etcds.iter().all(|etcd| *etcd == id) {
+            let switch = AlarmSwitch::Restarted;
+            self.change_etcds(effects, |etcds, this| etcds.switch_alarms(switch, &this.alarms));
         }
     }
 

@@ -10,9 +10,12 @@
 //! from the engine.
 //!
 //! **Invariant**: everything here depends only on the raft log, and not on the clock, the disk's
-//! size or the member. There are two exceptions. `has_waiter` decides whether a reply is built at
+//! size or the member. There are three exceptions. `has_waiter` decides whether a reply is built at
 //! all. [`StateMachine::now`] is the time from which replies of the v2 API compute remaining TTLs.
+//! And beside an older etcd, [`EtcdMembers`] decides which checks an entry has to pass.
 
+mod admission;
+mod etcd_members;
 mod execute;
 pub mod membership_recovery;
 mod outcome;
@@ -26,6 +29,7 @@ use crate::alarm::Alarms;
 use crate::auth::AuthStore;
 use crate::cluster::membership::{Membership, MembershipChange, MembershipError, Version};
 use crate::command::{CommandError, LoggedCommand};
+use crate::etcd_changes::Rule;
 use crate::lease::LeaseTable;
 use crate::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
 use crate::mvcc::saved_index::{Encoder, Mark};
@@ -34,6 +38,7 @@ use crate::quota::{self, Quota, Sizes};
 use crate::types::{Index, MemberId, Term};
 use crate::v2;
 
+pub use etcd_members::{Doubt, EtcdMembers, Peers};
 pub use outcome::{ApplyError, Effects, Fatal, Kind, LeaseChange, Outcome, Reply, TokenChange};
 pub use stored::{RestoredMachine, StoredState};
 
@@ -49,6 +54,7 @@ pub struct StateMachine {
     pub v2: v2::Store,
     /// This member's wall-clock time for the entries that are applied next.
     pub now: v2::Timestamp,
+    etcds: EtcdMembers,
     applied: Index,
     term: Term,
     /// The changes since the last cut, except changes to the `key` table.
@@ -72,6 +78,7 @@ impl StateMachine {
             members,
             v2: v2::Store::new(),
             now: v2::Timestamp(0),
+            etcds: EtcdMembers::default(),
             applied: Index(0),
             term: Term(0),
             ops: Batch::default(),
@@ -89,6 +96,35 @@ impl StateMachine {
     /// The term of the last applied entry.
     pub fn term(&self) -> Term {
         self.term
+    }
+
+    /// The older etcds in the cluster.
+    pub fn etcds(&self) -> &EtcdMembers {
+        &self.etcds
+    }
+
+    /// Notes which servers the peers are, before the next entries are applied.
+    pub fn hear(&mut self, peers: &Peers, effects: &mut Effects) {
+        if !self.etcds.has_heard(peers) {
+            self.change_etcds(effects, |etcds, _| etcds.hear(peers));
+        }
+    }
+
+    /// Changes what is known of the older etcds, and adds that to the next batch.
+    pub fn change_etcds(
+        &mut self,
+        effects: &mut Effects,
+        change: impl FnOnce(&mut EtcdMembers, &Self),
+    ) {
+        let mut changed = self.etcds.clone();
+        change(&mut changed, self);
+        if changed != self.etcds {
+            if !(changed.is_empty() && self.etcds.is_empty()) {
+                changed.store(&mut self.ops);
+                self.dirty = true;
+            }
+            (self.etcds, effects.etcds) = (changed, true);
+        }
     }
 
     /// Returns the number of changes since the last cut, and whether the next batch has anything to
@@ -176,7 +212,7 @@ impl StateMachine {
                 let has_waiter = has_waiter(id);
                 let kind = Kind::Command(logged.command.name());
                 let cost = if has_waiter { quota::cost(&logged.command) } else { 0 };
-                let result = self.execute(values, index, logged, has_waiter, effects)?;
+                let result = self.admit(values, index, logged, has_waiter, effects)?;
                 let over_quota =
                     (cost > 0 && result.is_ok()).then(|| quota.exceeded(sizes(), cost)).flatten();
                 Outcome { id, result, over_quota, kind }
@@ -202,7 +238,14 @@ impl StateMachine {
         let change: raftpb::ConfChange = prost::Message::decode(entry.data.clone())
             .map_err(|error| Fatal::Entry { index, source: CommandError::Malformed(error) })?;
         let id = change.id;
+        let own_max = self.members.learners_max;
+        if self.etcds.releases(&self.members).any(|(_, it)| !Rule::SeveralLearners.is_in(it)) {
+            self.members.learners_max = 1;
+        }
         let done = self.members.apply(&change);
+        self.members.learners_max = own_max;
+        effects.followed_etcd |=
+            matches!(done, Err(MembershipError::TooManyLearners(n)) if n < own_max);
         // The v2 store does not enforce the learner limit, so it must not see a change refused for
         // that reason.
         if !matches!(done, Err(MembershipError::TooManyLearners(_))) {

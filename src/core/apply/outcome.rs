@@ -42,6 +42,9 @@ pub enum ApplyError {
     UnknownAlarmAction(i32),
     #[error(transparent)]
     V2(#[from] v2::Error),
+    /// This member cannot tell what the etcds in the cluster have made of the request.
+    #[error("the outcome is not known")]
+    Unknown,
 }
 
 /// An error that forces this member to stop.
@@ -150,6 +153,10 @@ pub struct Effects {
     pub cluster_version_lowered: bool,
     /// A downgrade was enabled or has ended.
     pub downgrade: bool,
+    /// Whether [`EtcdMembers`](super::EtcdMembers) has changed.
+    pub etcds: bool,
+    /// An entry had another effect than it has without an older etcd.
+    pub followed_etcd: bool,
 }
 
 /// The result of an entry.

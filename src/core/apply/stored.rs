@@ -4,12 +4,12 @@ use std::ops::{Bound, ControlFlow};
 
 use engine_api::{EngineError, Table, View};
 
-use super::StateMachine;
+use super::{Effects, EtcdMembers, StateMachine};
 use crate::auth::{self, AuthStore};
 use crate::cluster::cluster_version::CLUSTER_VERSION;
 use crate::cluster::downgrade::{self, DOWNGRADE};
 use crate::cluster::membership::{MemberRecord, Membership, Version};
-use crate::meta::{CONSISTENT_INDEX, TERM};
+use crate::meta::{CONSISTENT_INDEX, ETCD_MEMBERS, TERM};
 use crate::mvcc::{self, Store};
 use crate::types::{Index, MemberId, Term};
 
@@ -102,6 +102,10 @@ impl StateMachine {
             machine.alarms.restore(key).map_err(|error| error.to_string())
         })?;
         machine.auth = restore_auth(view)?;
+        if let Some(row) = view.get(Table::Meta, ETCD_MEMBERS)? {
+            let etcds = EtcdMembers::restore(&row);
+            machine.etcds = etcds.map_err(|error| corrupt(Table::Meta, ETCD_MEMBERS, error))?;
+        }
         machine.store = restored.store;
         for (key, lease) in restored.attached {
             let attached = machine.leases.attach(&key, lease);
@@ -126,7 +130,13 @@ impl StateMachine {
         let store = store.map_or_else(|| Store::restore(view), Ok)?;
         let Membership { cluster_id, local, learners_max, .. } = self.members;
         let blank = Membership::new(cluster_id, local, learners_max);
-        StateMachine::with_store(view, store, blank, self.leases.ttl_min(), self.server)
+        let mut restored =
+            Self::with_store(view, store, blank, self.leases.ttl_min(), self.server)?;
+        restored.machine.change_etcds(&mut Effects::default(), |etcds, _| {
+            etcds.clone_from(&self.etcds);
+            etcds.state_replaced();
+        });
+        Ok(restored)
     }
 }
 

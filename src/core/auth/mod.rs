@@ -27,6 +27,7 @@ use quorate_proto::etcdserverpb as pb;
 
 use rustc_hash::FxBuildHasher;
 
+use crate::lenient::{self, escaped, unescaped};
 use password::{Salt, Stamp};
 use ranges::{RangePermissions, RolePermissions};
 
@@ -136,20 +137,20 @@ impl AuthStore {
     /// Adds a user read from the bucket.
     ///
     /// # Errors
-    /// If the value is not a `User`, or its name is not UTF-8.
+    /// If the value is not a `User`.
     pub fn restore_user(&mut self, value: &[u8]) -> Result<(), String> {
-        let user = User::decode(value).map_err(|error| error.to_string())?;
-        self.users.insert(name(&user.name)?, Arc::new(user));
+        let user: User = lenient::decode(&Bytes::copy_from_slice(value)).ok_or("not a user")?;
+        self.users.insert(escaped(&user.name), Arc::new(user));
         Ok(())
     }
 
     /// Adds a role read from the bucket.
     ///
     /// # Errors
-    /// If the value is not a `Role`, or its name is not UTF-8.
+    /// If the value is not a `Role`.
     pub fn restore_role(&mut self, value: &[u8]) -> Result<(), String> {
-        let role = Role::decode(value).map_err(|error| error.to_string())?;
-        self.insert_role(name(&role.name)?, role);
+        let role: Role = lenient::decode(&Bytes::copy_from_slice(value)).ok_or("not a role")?;
+        self.insert_role(escaped(&role.name), role);
         Ok(())
     }
 
@@ -260,7 +261,7 @@ impl AuthStore {
             password::chosen(&request.password, &request.hashed_password, salt)?
         };
         let user = User {
-            name: request.name.clone().into(),
+            name: stored(&request.name),
             password,
             roles: Vec::new(),
             options: Some(options),
@@ -280,7 +281,7 @@ impl AuthStore {
         }
         self.users.remove(user).ok_or(AuthError::UserNotFound)?;
         self.permitted.remove(user);
-        batch.delete(Table::AuthUsers, user.to_string());
+        batch.delete(Table::AuthUsers, stored(user));
         self.count_up(batch);
         Ok(())
     }
@@ -322,7 +323,8 @@ impl AuthStore {
         if role != ROOT {
             self.role(role)?;
         }
-        let Err(at) = changed.roles.binary_search_by(|held| held.as_str().cmp(role)) else {
+        let Err(at) = changed.roles.binary_search_by(|held| unescaped(held).cmp(&unescaped(role)))
+        else {
             return Ok(());
         };
         changed.roles.insert(at, role.to_string());
@@ -374,7 +376,7 @@ impl AuthStore {
         if self.roles.contains_key(role) {
             return Err(AuthError::RoleAlreadyExist);
         }
-        let added = Role { name: role.to_string().into(), key_permission: Vec::new() };
+        let added = Role { name: stored(role), key_permission: Vec::new() };
         self.put_role(role, added, batch);
         self.count_up(batch);
         Ok(())
@@ -390,7 +392,7 @@ impl AuthStore {
         }
         self.roles.remove(role).ok_or(AuthError::RoleNotFound)?;
         self.merged.remove(role);
-        batch.delete(Table::AuthRoles, role.to_string());
+        batch.delete(Table::AuthRoles, stored(role));
         let holders = self.users.iter();
         let changed: Vec<(String, User)> = holders
             .filter_map(|(name, user)| Some((name.clone(), without_role(user, role)?)))
@@ -424,19 +426,17 @@ impl AuthStore {
     }
 
     /// Grants a role read or write access, or both, to a key range. If the role already has a
-    /// permission for that range, replaces its type.
+    /// permission for that range, replaces its type. The range may be empty, as in older releases
+    /// of etcd: see [`is_empty_grant`].
     ///
     /// # Errors
-    /// `PermissionNotGiven`, `InvalidManagement`, `RoleNotFound`.
+    /// `PermissionNotGiven`, `RoleNotFound`.
     pub fn role_grant_permission(
         &mut self,
         request: &pb::AuthRoleGrantPermissionRequest,
         batch: &mut Batch,
     ) -> Result<(), AuthError> {
         let given = request.perm.as_ref().ok_or(AuthError::PermissionNotGiven)?;
-        if is_empty_grant(request) {
-            return Err(AuthError::InvalidManagement);
-        }
         let mut role = self.role(&request.name)?.clone();
         let held = &mut role.key_permission;
         // If several ranges begin with this key, etcd compares only the first of them. So a later
@@ -501,14 +501,14 @@ impl AuthStore {
     }
 
     fn put_user(&mut self, name: &str, user: User, batch: &mut Batch) {
-        batch.put(Table::AuthUsers, name.to_string(), user.encode_to_vec());
+        batch.put(Table::AuthUsers, stored(name), encode_user(&user));
         let permitted = Arc::new(self.permitted_by(&user.roles));
         self.permitted.insert(name.to_string(), permitted);
         self.users.insert(name.to_string(), Arc::new(user));
     }
 
     fn put_role(&mut self, name: &str, role: Role, batch: &mut Batch) {
-        batch.put(Table::AuthRoles, name.to_string(), role.encode_to_vec());
+        batch.put(Table::AuthRoles, stored(name), role.encode_to_vec());
         self.insert_role(name.to_string(), role);
         self.update_permitted(|user| user.roles.iter().any(|held| held == name));
     }
@@ -539,8 +539,20 @@ impl AuthStore {
     }
 }
 
-fn name(bytes: &Bytes) -> Result<String, String> {
-    String::from_utf8(bytes.to_vec()).map_err(|error| error.to_string())
+/// A name as etcd stores it.
+fn stored(name: &str) -> Bytes {
+    unescaped(name).into_owned().into()
+}
+
+/// Encodes a user, with the names of its roles as etcd stores them.
+fn encode_user(user: &User) -> Vec<u8> {
+    const ROLES_TAG: u32 = 3;
+    let mut row = User { roles: Vec::new(), options: None, ..user.clone() }.encode_to_vec();
+    for role in &user.roles {
+        prost::encoding::bytes::encode(ROLES_TAG, &stored(role), &mut row);
+    }
+    row.extend(User { options: user.options, ..User::default() }.encode_to_vec());
+    row
 }
 
 fn has_no_password(user: &User) -> bool {

@@ -75,6 +75,7 @@ pub(crate) fn chosen(clear: &str, hashed: &str, salt: &Salt) -> Result<Bytes, Au
             Err(_) => Err(AuthError::NoPasswordUser),
         };
     }
+    let clear = crate::lenient::unescaped(clear);
     if clear.len() > BYTES_MAX {
         return Err(AuthError::NoPasswordUser);
     }

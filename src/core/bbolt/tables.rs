@@ -14,7 +14,7 @@ use super::{
 use crate::cluster::cluster_version::{CLUSTER_VERSION, outlives_restore};
 use crate::cluster::downgrade::{self, DOWNGRADE};
 use crate::cluster::membership::Version;
-use crate::mvcc::saved_index::MARKS;
+use crate::meta;
 
 /// Who an exported file is for.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -91,7 +91,7 @@ impl BucketSource for Bucket<'_> {
         let mut result = Ok(());
         LONG_KEYS
             .scan_folded(self.view, self.table, &mut |key, value| {
-                let own = (self.table, key) == (Table::Meta, MARKS);
+                let own = self.table == Table::Meta && meta::is_private(key);
                 if own || is_filtered && !Self::is_for_clients(key, value, downgrade.as_deref()) {
                     return ControlFlow::Continue(());
                 }

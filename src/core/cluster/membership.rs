@@ -99,7 +99,7 @@ pub fn server_version() -> Version {
 }
 
 /// A version of the cluster or of a server, patch included.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
 pub struct Version {
     pub major: u32,
     pub minor: u32,

@@ -4,13 +4,9 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use super::Reason;
-use crate::apply::StateMachine;
 use crate::auth::access::{
-    AccessRequest, Caller, KeyOperation, KeyOperations, Keys, Operation, RequiredPermission, need,
+    AccessRequest, KeyOperation, Keys, Operation, RequiredPermission, TxnChecks, txn_need,
 };
-use crate::auth::is_empty_grant;
-use crate::command::{Command, LoggedCommand};
 
 /// A kind of call that etcd has come to refuse in more cases.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,11 +73,8 @@ impl Call {
                 Call::OpenWatch
             }
             AccessRequest::Txn(txn) => {
-                let passes = |with_nested| {
-                    let mut list = KeyOperations::new();
-                    add_as_before(txn, with_nested, &mut list);
-                    permits(&RequiredPermission::Keys(list))
-                };
+                let passes =
+                    |nested| permits(&txn_need(txn, TxnChecks { nested, whole_puts: false }));
                 if has_put_with_more(txn) && passes(true) {
                     Call::TxnPut
                 } else if ops(txn).any(|op| matches!(op, Op::RequestTxn(_))) && passes(false) {
@@ -92,24 +85,6 @@ impl Call {
             }
             _ => return None,
         })
-    }
-
-    /// The kind of a log entry that `machine` has just refused, if an older etcd applies it.
-    pub fn of_refused(entry: &LoggedCommand, machine: &StateMachine) -> Option<(Call, Reason)> {
-        let caller = Caller { username: entry.username.clone(), revision: entry.auth_revision };
-        let permits = |need: &RequiredPermission<'_>| {
-            machine.auth.check(&caller, need, &machine.leases).is_ok()
-        };
-        match &entry.command {
-            Command::Txn(txn) => {
-                let reason = if caller.revision == 0 { Reason::NoLogin } else { Reason::Denied };
-                Some((Call::of(AccessRequest::Txn(txn), permits)?, reason))
-            }
-            Command::AuthRoleGrantPermission(grant) if is_empty_grant(grant) => {
-                permits(&RequiredPermission::Root).then_some((Call::EmptyGrant, Reason::Malformed))
-            }
-            _ => None,
-        }
     }
 }
 
@@ -124,26 +99,4 @@ fn has_put_with_more(txn: &pb::TxnRequest) -> bool {
         Op::RequestTxn(nested) => has_put_with_more(nested),
         Op::RequestRange(_) | Op::RequestDeleteRange(_) => false,
     })
-}
-
-/// Adds the operations that an older etcd checked, to which a put was only a write of its key.
-fn add_as_before<'a>(txn: &'a pb::TxnRequest, with_nested: bool, list: &mut KeyOperations<'a>) {
-    let on = |operation, key, range_end| KeyOperation {
-        operation,
-        keys: Keys::Range { key, range_end },
-    };
-    list.extend(txn.compare.iter().map(|it| on(Operation::Read, &it.key[..], &it.range_end[..])));
-    for op in ops(txn) {
-        match op {
-            Op::RequestPut(put) => list.push(on(Operation::Write, &put.key, &[])),
-            Op::RequestRange(range) => list.push(on(Operation::Read, &range.key, &range.range_end)),
-            Op::RequestDeleteRange(delete) => {
-                if let RequiredPermission::Keys(all) = need(AccessRequest::DeleteRange(delete)) {
-                    list.extend(all);
-                }
-            }
-            Op::RequestTxn(nested) if with_nested => add_as_before(nested, true, list),
-            Op::RequestTxn(_) => {}
-        }
-    }
 }

@@ -5,9 +5,13 @@
 //! them with real releases.
 
 mod call;
+mod harm;
+mod rules;
 mod table;
 
 pub use self::call::Call;
+pub use self::harm::Harm;
+pub use self::rules::{FIRST_WITH_ALL, Rule};
 pub use self::table::{CHANGES, MEMBER_LIST, STATUS};
 use crate::cluster::membership::Version;
 
@@ -68,6 +72,12 @@ impl Reason {
     }
 }
 
+/// Whether `release` lacks what came with the releases `since`.
+fn predates(release: Version, since: &[Version]) -> bool {
+    let is_patched = since.iter().any(|first| first.minor == release.minor && *first <= release);
+    !is_patched && since.last().is_some_and(|last| release < *last)
+}
+
 impl Change {
     /// The change since which etcd refuses `call` for `reason`. `None` if it always has.
     pub fn that_refuses(call: Call, reason: Reason) -> Option<&'static Change> {
@@ -82,9 +92,7 @@ impl Change {
     /// Whether `release` still has the earlier behaviour. A cluster version has the patch 0, and so
     /// stands for the first release of its minor version.
     pub fn is_later_than(&self, release: Version) -> bool {
-        let is_patched =
-            self.since.iter().any(|first| first.minor == release.minor && *first <= release);
-        !is_patched && self.since.last().is_some_and(|last| release < *last)
+        predates(release, self.since)
     }
 
     /// The releases that brought the change, such as `3.4.42, 3.5.28, 3.6.9`.

@@ -2,7 +2,7 @@
 
 use super::Decision::{Follows, Harmless, ServesBoth};
 use super::Reason::{DeadToken, Denied, Malformed, NoLogin};
-use super::{Call, Change, Scope};
+use super::{Call, Change, Rule, Scope};
 use crate::cluster::membership::Version;
 
 /// The change that `--member-list-without-login` takes back.
@@ -10,12 +10,12 @@ pub const MEMBER_LIST: &str = "member-list";
 /// The change that `--status-without-login` takes back.
 pub const STATUS: &str = "status";
 
-const fn v3(minor: u32, patch: u32) -> Version {
+pub(super) const fn v3(minor: u32, patch: u32) -> Version {
     Version { major: 3, minor, patch }
 }
 
 /// The releases that fixed CVE-2026-33413 and CVE-2026-33343.
-const GUARDED: &[Version] = &[v3(4, 42), v3(5, 28), v3(6, 9)];
+pub(super) const GUARDED: &[Version] = &[v3(4, 42), v3(5, 28), v3(6, 9)];
 /// The same, for the calls that all of 3.6 guards.
 const GUARDED_IN_3_6: &[Version] = &[v3(4, 42), v3(5, 28), v3(6, 0)];
 
@@ -138,18 +138,18 @@ pub const CHANGES: &[Change] = &[
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Grant them before the first swap. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
+            cure: "Grant them before the first swap.",
             refusals: &[(Call::NestedTxn, &[NoLogin, Denied])],
         },
     },
     Change {
         id: "txn-put",
-        since: &[v3(4, 44), v3(5, 30), v3(6, 11)],
+        since: Rule::PutRights.since(),
         what: "A put in a transaction needs the right to read its key for `prev_kv`, and to write all keys of its lease.",
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Grant those rights before the first swap. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
+            cure: "Grant those rights before the first swap.",
             refusals: &[(Call::TxnPut, &[Denied])],
         },
     },
@@ -166,12 +166,12 @@ pub const CHANGES: &[Change] = &[
     },
     Change {
         id: "empty-grant",
-        since: &[v3(4, 25), v3(5, 8), v3(6, 0)],
+        since: Rule::NoEmptyGrants.since(),
         what: "A permission without a key, or whose range ends before it begins, is refused.",
         hits: "",
         scope: Scope::Auth,
         decision: Follows {
-            cure: "Correct the range. For all keys, grant `''` with `--prefix`. If an etcd member has accepted one, the members differ: see \"Writes that only etcd applies\" in docs/operations/migration.md.",
+            cure: "Correct the range. For all keys, grant `''` with `--prefix`.",
             refusals: &[(Call::EmptyGrant, &[Malformed])],
         },
     },

@@ -9,7 +9,7 @@ use super::cursor::{Cursor, Keys, Meter};
 use super::{ReadError, Snapshot, ValueReader};
 
 /// Whether `compare` holds at the current revision for its key, or for every key of its range.
-pub(super) fn holds(
+pub(crate) fn holds(
     now: &Snapshot,
     values: &ValueReader<'_>,
     compare: &pb::Compare,

@@ -6,7 +6,6 @@ use std::ops::{Bound, ControlFlow};
 use engine_api::{EngineError, Table, View};
 
 use super::encoding::revision_key;
-use super::saved_index::MARKS;
 use super::{Key, ReadError, Snapshot};
 use crate::types::Revision;
 
@@ -273,7 +272,7 @@ pub fn hash_all(view: &dyn View) -> Result<u32, EngineError> {
         view.scan(table, Bound::Unbounded, Bound::Unbounded, &mut |key, value| {
             let own = table == Table::Meta
                 && (matches!(key, b"consistent_index" | b"term" | b"storageVersion")
-                    || key == MARKS);
+                    || crate::meta::is_private(key));
             if !own {
                 hash = crc32c::crc32c_append(hash, key);
                 hash = crc32c::crc32c_append(hash, value);

@@ -6,7 +6,7 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::response_op::Response as OpResponse;
 
-use super::compare::holds;
+pub(crate) use super::compare::holds;
 use super::encoding::{KeyValueRef, Tombstone, peek};
 use super::overlay::Change;
 use super::{KeyRange, ReadError, Snapshot, Store, ValueReader};
@@ -275,6 +275,45 @@ impl TxnBranch<'_> {
             BranchOp::Range(_) | BranchOp::Delete(_) => false,
         })
     }
+}
+
+/// The reads of both branches of a transaction, without those of nested ones.
+pub fn outer_ranges(request: &pb::TxnRequest) -> impl Iterator<Item = &pb::RangeRequest> {
+    request.success.iter().chain(&request.failure).filter_map(|op| match &op.request {
+        Some(Op::RequestRange(range)) => Some(range),
+        _ => None,
+    })
+}
+
+/// Fails if a transaction would fail in this state for the revision of one of its reads.
+pub fn check_reads(
+    now: &Snapshot,
+    leases: &LeaseTable,
+    values: &ValueReader<'_>,
+    request: &pb::TxnRequest,
+) -> Result<(), ReadError> {
+    match check(now, leases, &choose(now, values, request)?) {
+        Err(TxnError::Read(error)) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Whether a transaction passes its checks in this state, and gets to a put or a delete.
+pub(crate) fn would_write(
+    now: &Snapshot,
+    leases: &LeaseTable,
+    values: &ValueReader<'_>,
+    request: &pb::TxnRequest,
+) -> Result<bool, ReadError> {
+    fn writes(chosen: &TxnBranch<'_>) -> bool {
+        chosen.ops.iter().any(|op| match op {
+            BranchOp::Put(_) | BranchOp::Delete(_) => true,
+            BranchOp::Txn(nested) => writes(nested),
+            BranchOp::Range(_) => false,
+        })
+    }
+    let chosen = choose(now, values, request)?;
+    Ok(writes(&chosen) && check(now, leases, &chosen).is_ok())
 }
 
 fn choose<'r>(

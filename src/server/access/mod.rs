@@ -12,6 +12,7 @@
 //! Permissions are merged into intervals when roles change, so the check of a put
 //! allocates nothing. With authentication off, the check is a single branch.
 
+mod beside_etcd;
 mod denial_log;
 mod login;
 mod permissions;
@@ -322,9 +323,13 @@ impl Access {
             {
                 return Ok(Err(refusal));
             }
-            read(now, values).map(Ok)
+            if now.is_in_doubt() {
+                return Ok(Ok(None));
+            }
+            read(now, values).map(Some).map(Ok)
         });
-        result.map_err(status::of)
+        let result = result.map_err(status::of)?.transpose();
+        result.ok_or_else(status::may_differ)
     }
 
     /// Logs a failed call if its `status` is a permission denial. `asked` describes the request,

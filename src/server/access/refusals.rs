@@ -11,7 +11,7 @@ use tonic::{Code, Status};
 
 use super::{Access, check};
 use crate::auth::identity::{Credentials, Principal};
-use crate::state::shared::{Refused, Source};
+use crate::state::shared::Refused;
 use crate::status;
 
 /// What a call shows of its client.
@@ -101,22 +101,9 @@ impl Access {
             method,
             reason,
             user: self.user_of(caller.credentials).unwrap_or_default().to_string(),
-            source: Source::Client(caller.remote.map(|remote| remote.ip().to_canonical())),
+            address: caller.remote.map(|remote| remote.ip().to_canonical()),
             agent: String::from_utf8_lossy(caller.agent.unwrap_or_default()).into_owned(),
         };
         self.member.note_refusal(call, refused, reason == Reason::DeadToken || is_probe);
-    }
-
-    /// Refuses a transaction that is denied here, and that a member of an older etcd would apply.
-    /// Once it is in the raft log, the members would differ.
-    pub async fn refuse_if_older_etcd_applies(
-        &self,
-        principal: &Principal,
-        asked: AccessRequest<'_>,
-    ) -> Result<(), Status> {
-        if self.member.needs_etcd_compat() && self.permit(principal, asked).is_err() {
-            self.permit_now(principal, asked).await?;
-        }
-        Ok(())
     }
 }

@@ -53,6 +53,8 @@ pub enum RequestError {
     /// this must never be the result of a proposal that can still commit.
     #[error("this member is cut off from its peers, or its disk does not answer")]
     NotServing,
+    #[error("this member may differ from an etcd")]
+    InDoubt,
     #[error("what was committed took too long to apply")]
     NotApplied,
     #[error("too many entries are committed but not applied")]

@@ -15,10 +15,10 @@ use crate::actors::downgrade::{self, DowngradeMonitor};
 use crate::actors::integrity::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::Monitor;
 use crate::member::{Actors, Member};
-use crate::peer::auto_promote;
 use crate::peer::client::Dialer;
 use crate::peer::compare::Comparison;
 use crate::peer::hashkv::HashClient;
+use crate::peer::{auto_promote, etcd_members};
 use crate::runtime::exit::Exit;
 use crate::runtime::spawn::task;
 use crate::state::shared::Shared;
@@ -84,6 +84,12 @@ pub fn start_checks(config: &Config, checks: &Checks) {
         };
         task(comparison.run(interval));
     }
+    task(etcd_members::run(
+        member.clone(),
+        dialer.clone(),
+        actors.applier.clone(),
+        checks.exit.clone(),
+    ));
     if config.extra().auto_defrag {
         task(member.clone().defragment_when_due());
     }

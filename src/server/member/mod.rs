@@ -42,7 +42,7 @@ pub use self::digest::NoDigest;
 pub use self::lease::NotPrimary;
 pub use self::limits::LimitActors;
 pub use self::peer_queries::{Leader, LeaderFuture, NoAnswer, RETRY};
-pub use self::reconfig::{ChangeError, NOT_LEARNER, peer_urls};
+pub use self::reconfig::{ChangeError, NOT_LEARNER, is_dialable, peer_urls};
 pub use self::refusal::refusable;
 pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;

@@ -144,6 +144,13 @@ impl Member {
         encode: impl FnOnce(LoggedCommand) -> Bytes,
     ) -> Result<Submitted<'_>, RequestError> {
         self.check_serving().inspect_err(|_| self.metrics.proposals_failed.increment(1))?;
+        if request.changes_keys_or_users() && self.published().is_in_doubt() {
+            return Err(if refusal::is_refusable() {
+                RequestError::NotServing
+            } else {
+                RequestError::InDoubt
+            });
+        }
         let first = self.limits.priority_revoke && matches!(request, Command::LeaseRevoke(_));
         if self.shared.apply_lag() > if first { PRIORITY_LAG_MAX } else { APPLY_LAG_MAX } {
             return Err(RequestError::TooManyRequests);

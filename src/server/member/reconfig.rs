@@ -1,14 +1,18 @@
 //! Membership changes and leadership transfers.
 
+use std::net::Ipv6Addr;
 use std::sync::Arc;
 
 use quorate_config::Url;
 use quorate_config::duration::GoDuration;
 use quorate_core::apply::ApplyError;
+use quorate_core::cluster::cluster_version::is_older;
 use quorate_core::cluster::membership::{
     ChangeContext, MemberRecord, Membership, MembershipError, member_id,
 };
 use quorate_core::cluster::reconfig::{self, ReconfigError};
+use quorate_core::cluster::storage_version::FIRST_NAMED;
+use quorate_core::etcd_changes::Rule;
 use quorate_core::raft::Role;
 use quorate_core::types::MemberId;
 use quorate_proto::raftpb::{self, ConfChangeType as Type};
@@ -40,6 +44,12 @@ pub enum ChangeError {
     /// No leader was found within the request timeout.
     #[error("no leader is known")]
     NoLeader,
+    #[error(
+        "etcd before 3.5.31 and 3.6.12 would list the learner as a voter: remove it, and add it with the new URLs"
+    )]
+    LearnerBesideEtcd,
+    #[error("etcd before 3.5.13 stops at the peer URL {0}: give a unix socket as unix://NAME:PORT")]
+    SocketBesideEtcd(String),
 }
 
 impl ChangeError {
@@ -51,6 +61,9 @@ impl ChangeError {
             ChangeError::Request(RequestError::NotApplied) => status::timeout_wait_applied_index(),
             ChangeError::Request(RequestError::Stopped) => status::stopped(),
             ChangeError::Request(error) => return error.to_string(),
+            ChangeError::LearnerBesideEtcd | ChangeError::SocketBesideEtcd(_) => {
+                return self.to_string();
+            }
             ChangeError::Reconfig(error) => status::of(*error),
             ChangeError::NotReady => status::learner_not_ready(),
             ChangeError::NotLeader => status::not_leader(),
@@ -93,6 +106,9 @@ impl From<ChangeError> for Status {
         match error {
             ChangeError::Request(error) => error.into(),
             ChangeError::Reconfig(error) => status::of(error),
+            ChangeError::LearnerBesideEtcd | ChangeError::SocketBesideEtcd(_) => {
+                Status::failed_precondition(error.to_string())
+            }
             ChangeError::NotFound => status::member_not_found(),
             ChangeError::NotLearner => status::member_not_learner(),
             ChangeError::NotReady => status::learner_not_ready(),
@@ -102,15 +118,35 @@ impl From<ChangeError> for Status {
     }
 }
 
-/// Validates and sorts a new member's peer URLs. An empty list is an error.
+/// Validates and sorts a member's peer URLs. An empty list is an error.
 pub fn peer_urls(urls: &[String]) -> Result<Vec<String>, Status> {
     let urls: Result<Vec<Url>, _> = urls.iter().map(|url| Url::parse(url)).collect();
     let mut urls = urls.map_err(|_| status::member_bad_urls())?;
-    if urls.is_empty() {
+    if urls.is_empty() || !urls.iter().all(is_dialable) {
         return Err(status::member_bad_urls());
     }
     urls.sort();
     Ok(urls.iter().map(|url| url.as_str().to_string()).collect())
+}
+
+/// Whether a peer can connect to `url`. An etcd stops at a stored URL that it cannot parse, so this
+/// admits fewer characters than any release does.
+pub fn is_dialable(url: &Url) -> bool {
+    let is_plain = |text: &str| {
+        text.bytes().all(|b| b.is_ascii_alphanumeric() || b"-._~:/@?#&=+".contains(&b))
+    };
+    if url.scheme().is_unix() {
+        return is_plain(url.as_str())
+            && url.socket_path().is_some_and(|it| it.file_name().is_some());
+    }
+    let (name, rest) = (url.host_name(), url.as_str().replacen(url.host(), "", 1));
+    let is_host = if url.host().starts_with('[') {
+        let (address, zone) = name.split_once("%25").unwrap_or((name, "0"));
+        address.parse::<Ipv6Addr>().is_ok() && !zone.is_empty() && is_plain(zone)
+    } else {
+        !name.is_empty() && is_plain(name)
+    };
+    is_host && url.port() != 0 && is_plain(&rest)
 }
 
 fn change(kind: Type, id: MemberId, context: Option<&ChangeContext>) -> raftpb::ConfChange {
@@ -151,6 +187,7 @@ impl Member {
         peer_urls: Vec<String>,
         is_learner: bool,
     ) -> Result<MemberRecord, ChangeError> {
+        self.check_sockets(&peer_urls)?;
         if !is_learner {
             self.wait_for_cluster_version().await?;
         }
@@ -164,6 +201,20 @@ impl Member {
         let context = ChangeContext { member, is_promote: false };
         self.change_conf(change(kind, id, Some(&context)), allowed).await?;
         Ok(context.member)
+    }
+
+    /// Refuses the unix sockets that an etcd of this cluster's version may not parse.
+    fn check_sockets(&self, peer_urls: &[String]) -> Result<(), ChangeError> {
+        let is_old = is_older(self.published().members.cluster_version, FIRST_NAMED);
+        let is_path = |url: &Url| {
+            url.scheme().is_unix()
+                && !(url.host().contains(':') && url.as_str().ends_with(url.host()))
+        };
+        match peer_urls.iter().find(|url| is_old && Url::parse(url).is_ok_and(|url| is_path(&url)))
+        {
+            Some(url) => Err(ChangeError::SocketBesideEtcd(url.clone())),
+            None => Ok(()),
+        }
     }
 
     /// Waits until the cluster version is set, if this member is the only voter. Once a second
@@ -187,15 +238,32 @@ impl Member {
         let allowed = self.allowed(move |now, shared| {
             reconfig::may_remove(now, id, |id| shared.contact_with_disk(id))
         });
+        // Even without the strict check: raft cannot go on without a voter.
+        let shared = self.shared.clone();
+        let allowed: ConfChangeCheck =
+            Box::new(move || match shared.published.load().members.voters() == [id] {
+                true => Err(ReconfigError::NotEnoughStarted),
+                false => allowed(),
+            });
         Ok(self.change_conf(change(Type::RemoveNode, id, None), allowed).await?)
     }
 
     /// Replaces the peer URLs of member `id`.
     pub async fn update_member(
-        &self,
+        self: &Arc<Self>,
         id: MemberId,
         peer_urls: Vec<String>,
     ) -> Result<(), ChangeError> {
+        self.check_sockets(&peer_urls)?;
+        if self.needs_etcd_compat() {
+            self.read_index().await?;
+            let now = self.published();
+            if now.members.get(id).is_some_and(|member| member.is_learner)
+                && now.etcds.releases(&now.members).any(|(_, it)| !Rule::LearnersStay.is_in(it))
+            {
+                return Err(ChangeError::LearnerBesideEtcd);
+            }
+        }
         let member = MemberRecord { id: id.0, peer_urls, ..MemberRecord::default() };
         let context = ChangeContext { member, is_promote: false };
         let allowed: ConfChangeCheck = Box::new(|| Ok(()));
@@ -363,5 +431,44 @@ impl Member {
             }
         }
         tracing::warn!("local-member-id" = %local, "leadership transfer failed");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn peer_urls_are_those_that_any_member_can_dial() {
+        let is_taken = |url: &str| peer_urls(&[url.to_owned()]).is_ok();
+        for url in [
+            "http://a_b-1.example.:2380",
+            "https://[::1]:1",
+            "http://[fe80::1%25eth0]:1",
+            "unix://m1:2380",
+            "unixs:///run/m1.sock",
+            " http://u:p@10.0.0.1:2380",
+        ] {
+            assert!(is_taken(url), "{url}");
+        }
+        for url in [
+            "",
+            "127.0.0.1:2380",
+            "http://m1",
+            "http://:2380",
+            "http://m1:0",
+            "http://m1:",
+            "http://m1:70000",
+            "http://m%zz:1",
+            "http://{m1}:1",
+            "http://[m1]:1",
+            "http://u^@m1:1",
+            "http://m1:1#%",
+            "unix://",
+            "http://a:1,http://b:1",
+        ] {
+            assert!(!is_taken(url), "{url}");
+        }
+        assert!(peer_urls(&[]).is_err());
     }
 }

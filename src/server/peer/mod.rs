@@ -25,6 +25,7 @@ pub mod compare;
 pub mod context;
 mod dial;
 pub mod disk_notice;
+pub mod etcd_members;
 pub mod hashkv;
 mod headers;
 pub mod leader_client;

@@ -10,7 +10,7 @@ use axum::http::{HeaderMap, HeaderValue, Method, Request, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get};
 use http_body_util::{BodyExt, Limited};
-use quorate_core::cluster::membership::{ETCD_VERSION, Version};
+use quorate_core::cluster::membership::{ETCD_VERSION, Version, server_version};
 use quorate_core::raft::MSG_SNAP;
 use quorate_core::repair::lineage::Claim;
 use quorate_core::repair::trust::Distrust;
@@ -309,7 +309,8 @@ async fn stream(
             net.liveness.heard_hold(from, holds_version);
             net.liveness.heard_v2(from, applies_v2);
             // Only Quorate sends this header, and it always does.
-            net.liveness.heard_server(from, !headers.contains_key(v2_api_support::HEADER));
+            let is_etcd = !headers.contains_key(v2_api_support::HEADER);
+            net.liveness.heard_server(from, is_etcd.then(|| release_of(&headers)));
             if let Some(Ok(revision)) = text_of(&headers, ledger::NEW_HEADER).map(str::parse) {
                 net.founder_dials.lock().insert(from, revision);
             }
@@ -337,4 +338,11 @@ async fn stream(
         }
         Err(_) => refuse(StatusCode::SERVICE_UNAVAILABLE, "member is stopping"),
     }
+}
+
+/// The release that an etcd names, without a suffix such as `-rc.1`. Each etcd names one, so any
+/// other sender counts as the release that Quorate follows.
+fn release_of(headers: &HeaderMap) -> Version {
+    let named = text_of(headers, "X-Server-Version").and_then(|text| text.split(['-', '+']).next());
+    named.and_then(Version::parse).unwrap_or_else(server_version)
 }

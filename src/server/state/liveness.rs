@@ -2,7 +2,9 @@
 
 use std::collections::HashMap;
 
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
+use quorate_core::apply::Peers;
+use quorate_core::cluster::membership::Version;
 use quorate_core::types::MemberId;
 use tokio::time::Instant;
 
@@ -13,8 +15,8 @@ pub struct Liveness {
     reached: Mutex<HashMap<MemberId, Instant>>,
     /// Whether each member applies v2 requests, as it last reported.
     apply_v2: Mutex<HashMap<MemberId, bool>>,
-    /// Whether each member runs etcd, judging by the last stream that it opened.
-    run_etcd: Mutex<HashMap<MemberId, bool>>,
+    /// The release of each member that runs etcd, judging by the last stream that it opened.
+    releases: Mutex<Peers>,
     /// Whether each member runs with `--hold-cluster-version`, judging by the same stream.
     hold_version: Mutex<HashMap<MemberId, bool>>,
 }
@@ -55,14 +57,19 @@ impl Liveness {
         self.apply_v2.lock().insert(id, applies);
     }
 
-    /// Records whether the server that opened a stream as member `id` is etcd.
-    pub fn heard_server(&self, id: MemberId, is_etcd: bool) {
-        self.run_etcd.lock().insert(id, is_etcd);
+    /// Records the release of the server that opened a stream as member `id`, if it is etcd.
+    pub fn heard_server(&self, id: MemberId, etcd: Option<Version>) {
+        self.releases.lock().insert(id, etcd);
     }
 
     /// Whether `id` is known to run etcd.
     pub fn runs_etcd(&self, id: MemberId) -> bool {
-        self.run_etcd.lock().get(&id) == Some(&true)
+        matches!(self.releases.lock().get(&id), Some(Some(_)))
+    }
+
+    /// The members that have opened a stream, with the release of each etcd.
+    pub fn releases(&self) -> MutexGuard<'_, Peers> {
+        self.releases.lock()
     }
 
     /// Records whether `id` runs with `--hold-cluster-version`.

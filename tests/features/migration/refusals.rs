@@ -114,7 +114,7 @@ fn a_stranger_does_not_make_a_new_cluster_unhealthy() {
 }
 
 /// A put with `prev_kv` by a user who may not read, and a grant of an inverted range.
-async fn ask_what_only_etcd_applies(cluster: &Cluster, node: usize) -> [bool; 2] {
+async fn ask_what_only_etcd_admits(cluster: &Cluster, node: usize) -> [bool; 2] {
     let put = pb::PutRequest { key: "w".into(), prev_kv: true, ..Default::default() };
     let mut app = session(cluster, node, "app").await;
     let txn = pb::TxnRequest { success: vec![op::any(Op::RequestPut(put))], ..Default::default() };
@@ -125,7 +125,7 @@ async fn ask_what_only_etcd_applies(cluster: &Cluster, node: usize) -> [bool; 2]
 }
 
 #[test]
-fn writes_that_only_etcd_applies_are_not_proposed_and_those_of_etcd_are_named() {
+fn writes_that_only_an_older_etcd_admits_are_not_proposed_but_applied() {
     needs::require!(Slow);
     let Some(etcd) = etcd("3.4") else { return };
     rig::run(async {
@@ -149,19 +149,14 @@ fn writes_that_only_etcd_applies_are_not_proposed_and_those_of_etcd_are_named() 
         };
         read_at(0, "w");
 
-        assert_eq!(ask_what_only_etcd_applies(&cluster, 0).await, [false; 2]);
+        assert_eq!(ask_what_only_etcd_admits(&cluster, 0).await, [false; 2]);
         must(&ports[..1], &format!("{ROOT} put k v"));
         assert_eq!([read_at(1, "w"), read_at(1, "k")], [&b""[..], b"k\nv\n"]);
 
-        assert_eq!(ask_what_only_etcd_applies(&cluster, 1).await, [true; 2]);
-        read_at(0, "w");
-        let text = flowed(&ctl(&ports, &format!("{ROOT} doctor"), ""));
-        for wanted in [
-            r#"refused Txn from a client of another member, user "app""#,
-            r#"refused RoleGrantPermission from a client of another member, user "root""#,
-            "Writes that only etcd applies",
-        ] {
-            assert!(text.contains(wanted), "{wanted}: {text}");
-        }
+        assert_eq!(ask_what_only_etcd_admits(&cluster, 1).await, [true; 2]);
+        assert_eq!(read_at(0, "w"), b"w\n\n");
+        must(&ports[..1], &format!("{ROOT} put k after"));
+        assert_eq!([read_at(1, "k"), read_at(2, "k")], [b"k\nafter\n"; 2]);
+        assert!(cluster.members[0].log_text().contains("by the rules of an older etcd"));
     });
 }

@@ -158,7 +158,7 @@ pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
         AccessRequest::Range(range) => RequiredPermission::Keys(range_operations(range)),
         AccessRequest::Put(put) => RequiredPermission::Keys(put_operations(put)),
         AccessRequest::DeleteRange(delete) => RequiredPermission::Keys(delete_operations(delete)),
-        AccessRequest::Txn(txn) => txn_need(txn),
+        AccessRequest::Txn(txn) => txn_need(txn, TxnChecks::ALL),
         AccessRequest::WatchCreate(watch) => {
             // A watch without a key begins with the first key.
             let key: &[u8] = if watch.key.is_empty() { b"\0" } else { &watch.key };
@@ -223,16 +223,17 @@ pub fn need(asked: AccessRequest<'_>) -> RequiredPermission<'_> {
     }
 }
 
-/// Returns the permission that a log entry needs. The rules are exactly etcd's, because members
-/// with different rules would diverge. (etcd checks nested transactions from 3.4.44, 3.5.30 and
-/// 3.6.11 on.) Any other permissions of a call were checked before it was proposed. A member's own
-/// proposals have no user.
+/// Returns the permission that a log entry needs. The rules are exactly those of etcd 3.7, because
+/// members with different rules would diverge. Any other permissions of a call were checked before
+/// it was proposed. A member's own proposals have no user.
 pub fn need_of_entry(command: &Command) -> RequiredPermission<'_> {
     match command {
         Command::Range(range) => RequiredPermission::Keys(range_operations(range)),
         Command::Put(put) => RequiredPermission::Keys(put_operations(put)),
         Command::DeleteRange(delete) => RequiredPermission::Keys(delete_operations(delete)),
-        Command::Txn(txn) => txn_need(txn),
+        Command::Txn(txn) => txn_need(txn, TxnChecks::ALL),
+        // Only its flattened form can be checked.
+        Command::DeepTxn(_) => RequiredPermission::Denied,
         Command::LeaseRevoke(revoke) => {
             let keys = Keys::Attached(LeaseId(revoke.id));
             RequiredPermission::Keys(
@@ -293,9 +294,22 @@ fn delete_operations(delete: &pb::DeleteRangeRequest) -> KeyOperations<'_> {
     list
 }
 
-fn txn_need(txn: &pb::TxnRequest) -> RequiredPermission<'_> {
+/// What is checked in a transaction. Older releases of etcd leave these out.
+#[derive(Clone, Copy)]
+pub struct TxnChecks {
+    pub nested: bool,
+    /// The lease and the `prev_kv` of a put.
+    pub whole_puts: bool,
+}
+
+impl TxnChecks {
+    pub const ALL: TxnChecks = TxnChecks { nested: true, whole_puts: true };
+}
+
+/// Returns the permission that a transaction needs under `checks`.
+pub fn txn_need(txn: &pb::TxnRequest, checks: TxnChecks) -> RequiredPermission<'_> {
     let mut list = KeyOperations::new();
-    match add_txn(txn, &mut list) {
+    match add_txn(txn, checks, &mut list) {
         Ok(()) => RequiredPermission::Keys(list),
         Err(UnknownOperation) => RequiredPermission::Denied,
     }
@@ -332,6 +346,7 @@ fn add_delete<'a>(delete: &'a pb::DeleteRangeRequest, list: &mut KeyOperations<'
 /// the compared keys.
 fn add_txn<'a>(
     txn: &'a pb::TxnRequest,
+    checks: TxnChecks,
     list: &mut KeyOperations<'a>,
 ) -> Result<(), UnknownOperation> {
     for compare in &txn.compare {
@@ -340,9 +355,13 @@ fn add_txn<'a>(
     for op in txn.success.iter().chain(&txn.failure) {
         match &op.request {
             Some(Op::RequestRange(range)) => add_range(range, list),
-            Some(Op::RequestPut(put)) => add_put(put, list),
+            Some(Op::RequestPut(put)) if checks.whole_puts => add_put(put, list),
+            Some(Op::RequestPut(put)) => {
+                list.push(KeyOperation::range(Operation::Write, &put.key, &[]))
+            }
             Some(Op::RequestDeleteRange(delete)) => add_delete(delete, list),
-            Some(Op::RequestTxn(nested)) => add_txn(nested, list)?,
+            Some(Op::RequestTxn(nested)) if checks.nested => add_txn(nested, checks, list)?,
+            Some(Op::RequestTxn(_)) => {}
             None => return Err(UnknownOperation),
         }
     }

@@ -428,7 +428,10 @@ fn make(change: Change, store: &mut AuthStore, leases: &mut LeaseTable, model: &
             }
         }
         Change::Grant(role, kind, key, range_end) => {
-            if store.role_grant_permission(&grant(role, kind, &key, &range_end), batch).is_ok() {
+            let grant = grant(role, kind, &key, &range_end);
+            if !crate::auth::is_empty_grant(&grant)
+                && store.role_grant_permission(&grant, batch).is_ok()
+            {
                 read_permissions(store, role, model);
             }
         }

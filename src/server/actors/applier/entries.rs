@@ -1,22 +1,16 @@
 //! Runs committed entries through the state machine, and collects their results and effects.
 
 use failpoint::failpoint;
-use quorate_core::apply::{ApplyError, Effects, Fatal, Kind, Outcome};
+use quorate_core::apply::{Effects, Fatal, Kind, Outcome};
 use quorate_core::backup::backlog::Recorder;
-use quorate_core::cluster::cluster_version::is_older;
-use quorate_core::cluster::membership::server_version;
-use quorate_core::command::LoggedCommand;
-use quorate_core::etcd_changes::Call;
 use quorate_core::mvcc::ValueReader;
 use quorate_core::types::{Index, Term};
 use quorate_proto::raftpb;
-use quorate_telemetry::metrics::Method;
 use tokio::time::Instant;
 
 use super::Applier;
 use crate::actors::raft::ConfChanged;
 use crate::actors::request::{AppliedReply, ProposalResult, RequestError};
-use crate::state::shared::{Refused, Source};
 
 /// The results and effects of the entries of one `Apply`. None of them is visible to readers yet.
 #[derive(Default)]
@@ -43,6 +37,7 @@ impl Applier {
         applied.effects.events.reserve(entries.len());
         applied.results.reserve(entries.len());
         self.machine.now = shared.moment();
+        self.machine.hear(&shared.reachable.releases(), &mut applied.effects);
         let mut recorder = self.deps.backup.as_ref().map(|_| Recorder::new(&self.machine));
         let mut recorded = Vec::new();
         for entry in entries {
@@ -70,8 +65,13 @@ impl Applier {
                 let events = &applied.effects.events;
                 recorded.push(recorder.record(&self.machine, entry, outcome.id, events));
             }
-            if matches!(outcome.result, Err(ApplyError::Auth(_))) {
-                self.note_refused(entry, outcome.id);
+            if std::mem::take(&mut applied.effects.followed_etcd) {
+                self.warn_followed_etcd(entry.index);
+                // A restore replays by Quorate's own rules, so the backup needs a new snapshot.
+                if let Some(backup) = &self.deps.backup {
+                    recorded.clear();
+                    backup.replaced(&self.machine, shared.unix_ms());
+                }
             }
             self.collect_result(entry, outcome, &mut applied);
             if !self.states_wanted.is_empty() {
@@ -84,22 +84,6 @@ impl Applier {
             backup.push(recorded);
         }
         Ok(applied)
-    }
-
-    /// Notes a refused entry that a member of an older etcd applies, because the members then
-    /// differ. This member's own calls are noted with their clients.
-    fn note_refused(&self, entry: &raftpb::Entry, id: u64) {
-        if !self.waiters.contains(id)
-            && is_older(self.machine.members.cluster_version, server_version())
-            && let Ok(logged) = LoggedCommand::decode(entry.data.clone())
-            && let Some((call, reason)) = Call::of_refused(&logged, &self.machine)
-        {
-            let method =
-                if call == Call::EmptyGrant { Method::RoleGrantPermission } else { Method::Txn };
-            let (user, agent) = (logged.username, String::new());
-            let refused = Refused { method, reason, user, source: Source::Log, agent };
-            self.deps.shared.note_refusal(call, refused, false);
-        }
     }
 
     fn collect_result(

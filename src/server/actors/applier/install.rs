@@ -62,6 +62,7 @@ impl Applier {
         self.applier_metrics.compacted(compacted);
         self.compaction = None;
         self.batches.deletes = 0;
+        self.batches.wants_durable |= !self.machine.etcds().is_empty();
         self.batches.last_cut = self.machine.applied();
         self.compaction_floor = restored.unfinished.unwrap_or(compacted + 1);
         self.snapshots.installed(self.machine.applied());

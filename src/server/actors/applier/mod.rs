@@ -20,6 +20,7 @@ mod backlog;
 mod batches;
 mod compact;
 mod entries;
+mod etcd_members;
 mod install;
 mod metrics;
 mod notify;
@@ -64,6 +65,7 @@ use crate::state::shared::{LocalState, Shared};
 
 pub use batches::{Checkpoint, Flush, RecordSnapshot};
 pub use compact::{CompactSlice, Slice};
+pub use etcd_members::EtcdNews;
 pub use publish::{SetCompactionHashes, SetDiverged, SnapshotRecorded};
 pub use save_index::{IndexDropped, SaveIndex};
 pub use state_at::StateAt;
@@ -194,6 +196,7 @@ pub struct Applier {
     /// Member-local state, which is included in each published state.
     local: Arc<LocalState>,
     saving: IndexSaver,
+    warned_of_etcd: Option<tokio::time::Instant>,
 }
 
 impl Applier {
@@ -226,6 +229,7 @@ impl Applier {
                 options.log_bytes,
             ),
             local: Arc::default(),
+            warned_of_etcd: None,
         }
     }
 

@@ -54,6 +54,9 @@ impl Applier {
     /// Publishes the state machine, and returns the previous state. `effects` must cover all
     /// entries that were applied since that state.
     pub(super) fn publish(&mut self, effects: &Effects) -> Arc<PublishedState> {
+        if effects.etcds {
+            self.etcds_changed();
+        }
         let shared = &self.deps.shared;
         let previous = shared.published.load_full();
         let engine = previous.engine.clone();

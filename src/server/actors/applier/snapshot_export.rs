@@ -136,6 +136,10 @@ pub async fn with_flushed<T: Send + 'static>(
     let (reply, flushed) = oneshot::channel();
     applier.do_send(Flush(reply));
     flushed.await.map_err(|_| ExportError::Stopped)?;
+    if shared.published.load().is_in_doubt() {
+        let why = "its data may differ from that of the etcd members, so one of these has to send the snapshot";
+        return Err(EngineError::Unusable(why.to_owned()).into());
+    }
     let shared = shared.clone();
     // Dropping this future drops the receiver, which cancels the work.
     let (wanted, _receiver) = oneshot::channel::<()>();

@@ -80,6 +80,8 @@ fn awaits_unlock(state: &PublishedState, key: &[u8], start: i64) -> bool {
 pub(super) struct Checked {
     auth: Arc<AuthStore>,
     policy: Arc<Policy>,
+    /// Whether the member may differ from an etcd. All watchers are paused meanwhile.
+    is_in_doubt: bool,
     has_timer: bool,
     next_warning: Option<Uptime>,
 }
@@ -97,6 +99,11 @@ fn denial() -> Status {
 impl WatchHub {
     pub(super) fn check_permits_if_changed(&mut self, ctx: &mut Context<Self>) {
         let (state, policy) = (self.shared.published.load(), self.shared.limiter.policy());
+        if std::mem::replace(&mut self.checked.is_in_doubt, state.is_in_doubt())
+            != state.is_in_doubt()
+        {
+            self.check_permits(false, ctx);
+        }
         if !Arc::ptr_eq(&state.auth, &self.checked.auth)
             || !Arc::ptr_eq(&policy, &self.checked.policy)
         {
@@ -127,7 +134,7 @@ impl WatchHub {
     }
 
     pub(super) fn check_permit(&mut self, stream: StreamId, id: i64, ctx: &mut Context<Self>) {
-        let Checked { auth, policy, next_warning, .. } = &mut self.checked;
+        let Checked { auth, policy, is_in_doubt, next_warning, .. } = &mut self.checked;
         let Some(open) = self.streams.get_mut(&stream) else { return };
         let (Some(permit), Some((key, end))) =
             (open.permits.get_mut(&id), self.hub.range_of(stream, id))
@@ -142,7 +149,7 @@ impl WatchHub {
             permit.turn.take_if(|turn| *turn <= now);
             let has_room = permit.ticket.take_room();
             let is_stopped = !has_room || policy.blocks_watch(client, Operation::read(key, end));
-            permit.waits = !has_room || permit.turn.is_some();
+            permit.waits = !has_room || permit.turn.is_some() || *is_in_doubt;
             let is_held = permit.is_limited && (is_stopped || permit.turn.is_some()) && {
                 let (state, start) = (self.shared.published.load(), permit.start_revision);
                 // A member that lags may not know the key's lease yet.
@@ -153,7 +160,7 @@ impl WatchHub {
                 // Pause without pinning history: a rule can last for days, and must not delay
                 // compaction.
                 self.hub.pause(stream, id, false);
-            } else if is_held {
+            } else if is_held || *is_in_doubt {
                 self.hub.pause(stream, id, true);
             } else {
                 self.hub.resume(stream, id);

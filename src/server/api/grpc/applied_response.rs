@@ -3,6 +3,7 @@
 //! The state machine produces the same response on every member, so it sets only the revision in
 //! the header. This module adds the cluster ID, this member's ID and the raft term.
 
+use futures_util::future::Either;
 use quorate_core::apply::Reply;
 use quorate_core::command::Command;
 use quorate_proto::etcdserverpb as pb;
@@ -83,6 +84,14 @@ pub fn propose<R: FromReply>(
     principal: &Principal,
     command: Command,
 ) -> impl Future<Output = Result<R, Status>> {
-    let answer = access.member.propose(principal, command);
-    async move { Ok(complete(&access.member, answer.await?)) }
+    let member = &access.member;
+    if access.is_suspect_beside_etcd(principal, &command) {
+        // Boxed, so that the large command does not enlarge the future of every call.
+        return Either::Left(Box::pin(async move {
+            access.check_beside_etcd(principal, &command).await?;
+            Ok(complete(member, member.propose(principal, command).await?))
+        }));
+    }
+    let answer = member.propose(principal, command);
+    Either::Right(async move { Ok(complete(member, answer.await?)) })
 }

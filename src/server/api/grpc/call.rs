@@ -365,14 +365,6 @@ impl<'c> UnaryCall<'c> {
             self.access.changed_call(asked, principal.as_ref().unwrap_or(&Principal::NOBODY))
         });
         let principal = principal?;
-        if let (Some(Call::NestedTxn | Call::TxnPut), Some(asked)) = (self.changed, asked) {
-            let checked = Box::pin(self.access.refuse_if_older_etcd_applies(&principal, asked));
-            if let Err(denial) = checked.await {
-                // As in etcd, an invalid request gets that error instead.
-                request.check(self.access.member.limits().txn_ops_max)?;
-                return Err(denial);
-            }
-        }
         self.used.labels = self.used.labels.with_user(principal.user());
         if let Some(account) = self.origin.account().filter(|_| !principal.is_nobody()) {
             account.note_user(principal.user());

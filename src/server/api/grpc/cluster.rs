@@ -70,7 +70,7 @@ impl Cluster {
         self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, Status> {
-        self.0.member.update_member(MemberId(request.id), request.peer_ur_ls).await?;
+        self.0.member.update_member(MemberId(request.id), peer_urls(&request.peer_ur_ls)?).await?;
         Ok(pb::MemberUpdateResponse { header: self.header(), members: self.members() })
     }
 

@@ -160,6 +160,9 @@ impl Lease {
         keys: &[Bytes],
     ) -> Result<(), Status> {
         let now = self.0.member.published();
+        if now.is_in_doubt() && !keys.is_empty() {
+            return Err(status::may_differ());
+        }
         if !now.auth.enabled() {
             return Ok(());
         }

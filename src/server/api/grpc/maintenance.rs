@@ -79,6 +79,7 @@ impl Maintenance {
         }
         errors.extend(member.awaits_quorum().then(|| AWAITS_QUORUM.to_owned()));
         errors.extend(member.stall());
+        errors.extend(now.is_in_doubt().then(|| status::may_differ().message().to_owned()));
         errors.extend(now.alarms.list(None).into_iter().map(|alarm| {
             let kind = alarm.alarm().as_str_name();
             // This is protobuf's text format, which omits fields that are 0.

@@ -128,6 +128,9 @@ impl Snapshots {
             if member.is_damaged() {
                 return Err(status::damaged());
             }
+            if member.published().is_in_doubt() {
+                return Err(status::may_differ());
+            }
             tracing::info!("total-bytes" = size, size, "sending database snapshot to client");
             let version = version.unwrap_or_default();
             // Start the stall timer only now, because the client had nothing to read before.

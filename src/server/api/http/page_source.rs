@@ -58,6 +58,9 @@ impl PageSource for HttpMember {
                 if let Some(status) = refused {
                     return Err(status.message().to_string());
                 }
+                if member.published().is_in_doubt() {
+                    return Err(status::may_differ().message().to_string());
+                }
             }
             let request = RangeRequest {
                 key: "health".into(),

@@ -21,7 +21,7 @@ use crate::actors::request::RequestError;
 use crate::admission::address_of;
 use crate::api::http::response::{PLAIN_TEXT, json_string, method_not_allowed, page, text_error};
 use crate::audit::Notes;
-use crate::member::{ChangeError, Member};
+use crate::member::{ChangeError, Member, is_dialable};
 
 /// The limit on a request body, which is far more than a member's URLs need.
 const BODY_MAX: usize = 1 << 20;
@@ -153,7 +153,7 @@ async fn remove(member: &Member, id: &str) -> Result<Response, MemberError> {
 }
 
 async fn update(
-    member: &Member,
+    member: &Arc<Member>,
     id: &str,
     content_type: &str,
     body: Body,
@@ -246,6 +246,9 @@ fn parse_urls(urls: &[String]) -> Result<Vec<String>, String> {
     }
     let urls: Result<Vec<Url>, UrlError> = urls.iter().map(|url| Url::parse(url)).collect();
     let mut urls = urls.map_err(|error| error.to_string())?;
+    if let Some(url) = urls.iter().find(|url| !is_dialable(url)) {
+        return Err(format!("no peer can dial the URL {url}"));
+    }
     urls.sort();
     Ok(urls.iter().map(|url| url.as_str().to_owned()).collect())
 }

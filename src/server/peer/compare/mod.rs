@@ -18,6 +18,7 @@ use std::time::Duration;
 use actix::Addr;
 use tokio::sync::mpsc;
 
+pub(super) use self::round::compare;
 pub use self::wire::router;
 use quorate_core::compare::{Parts, Report, names};
 

@@ -37,7 +37,7 @@ struct Round<'a> {
 }
 
 /// Compares this member with all others. Keys are compared only if `with_keys` is set.
-pub(super) async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> Report {
+pub async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> Report {
     let members = member.published().members.clone();
     let others = members.members().filter(|peer| peer.id != member.id().0);
     let peers =

@@ -215,7 +215,7 @@ fn a_follower_does_not_take_the_word_of_etcd_that_a_lease_is_gone() {
         let Silent { member: follower, requests, .. } = member(2, &urls, TIMEOUT);
         let shared = follower.shared();
         shared.set_leader(MemberId(1));
-        shared.reachable.heard_server(MemberId(1), true);
+        shared.reachable.heard_server(MemberId(1), Version::parse("3.7.5"));
         for call in ways_to_ask(&follower).into_iter().take(2) {
             says_gone_after_a_read(call, &requests).await;
         }

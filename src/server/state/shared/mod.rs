@@ -75,7 +75,7 @@ pub use history::SharedHistory;
 pub use pins::{RevisionPin, RevisionPins};
 pub use published::{Divergence, LocalState, PublishedState};
 pub use raft_state::RaftView;
-pub use refusals::{Refused, Source};
+pub use refusals::Refused;
 pub(crate) use reservations::ReservationHandle;
 pub use reservations::{ROOM_POLL, SpaceEvent, SpaceReservation};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use engine_api::Engine;
 use quorate_core::alarm::Alarms;
-use quorate_core::apply::{Effects, StateMachine};
+use quorate_core::apply::{Effects, EtcdMembers, StateMachine};
 use quorate_core::auth::AuthStore;
 use quorate_core::cluster::membership::Membership;
 use quorate_core::lease::LeaseTable;
@@ -28,6 +28,7 @@ pub struct PublishedState {
     pub alarms: Arc<Alarms>,
     pub auth: Arc<AuthStore>,
     pub members: Arc<Membership>,
+    pub etcds: Arc<EtcdMembers>,
     /// The state of the v2 API, which no engine holds.
     pub v2: Arc<v2::PublishedTree>,
     pub applied: Index,
@@ -90,6 +91,7 @@ impl PublishedState {
         let alarms = kept(|effects| effects.alarms).map(|previous| previous.alarms.clone());
         let auth = kept(|effects| effects.auth).map(|previous| previous.auth.clone());
         let v2 = kept(|effects| effects.v2).map(|previous| previous.v2.clone());
+        let etcds = kept(|effects| effects.etcds).map(|previous| previous.etcds.clone());
         let members =
             kept(|effects| effects.members || effects.cluster_version || effects.downgrade)
                 .map(|previous| previous.members.clone());
@@ -103,6 +105,7 @@ impl PublishedState {
             alarms: alarms.unwrap_or_else(|| Arc::new(machine.alarms.clone())),
             auth: auth.unwrap_or_else(|| Arc::new(machine.auth.clone())),
             members: members.unwrap_or_else(|| Arc::new(machine.members.clone())),
+            etcds: etcds.unwrap_or_else(|| Arc::new(machine.etcds().clone())),
             v2: v2.unwrap_or_else(|| Arc::new(machine.v2.shown())),
             applied: machine.applied(),
             term: machine.term(),
@@ -110,8 +113,14 @@ impl PublishedState {
         }
     }
 
+    /// Whether this member may differ from an etcd, and therefore serves no keys.
+    pub fn is_in_doubt(&self) -> bool {
+        self.etcds.doubt().is_some()
+    }
+
+    /// Whether this member's data must not be copied, because it may differ from that of its peers.
     pub fn is_diverged(&self) -> bool {
-        self.local.divergence.is_some()
+        self.local.divergence.is_some() || self.is_in_doubt()
     }
 
     /// The number of keys, directories, users and roles of the v2 API.

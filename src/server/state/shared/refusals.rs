@@ -31,26 +31,9 @@ pub struct Refused {
     pub method: Method,
     pub reason: Reason,
     pub user: String,
-    pub source: Source,
+    /// A client on a unix socket has none.
+    pub address: Option<IpAddr>,
     pub agent: String,
-}
-
-/// Where a refused request has come from.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Source {
-    /// A client of this member. One on a unix socket has no address.
-    Client(Option<IpAddr>),
-    /// The raft log. The member that has proposed the request may have applied it.
-    Log,
-}
-
-impl Source {
-    fn text(self) -> String {
-        match self {
-            Source::Client(address) => address.map(|it| it.to_string()).unwrap_or_default(),
-            Source::Log => "a client of another member".to_owned(),
-        }
-    }
 }
 
 struct Seen {
@@ -95,6 +78,12 @@ impl Refusals {
     }
 }
 
+impl Refused {
+    fn address(&self) -> String {
+        self.address.map(|it| it.to_string()).unwrap_or_default()
+    }
+}
+
 fn method_name(method: Method) -> String {
     let (service, name, _) = method.parts();
     format!("/{service}/{name}")
@@ -127,7 +116,7 @@ impl Shared {
                     method = method_name(method),
                     reason = reason.text(),
                     user = refused.user,
-                    from = refused.source.text(),
+                    from = refused.address(),
                     "user-agent" = refused.agent,
                     count,
                     advice = change.advice(),
@@ -148,7 +137,7 @@ impl Shared {
             method: method_name(seen.refused.method),
             reason: seen.refused.reason.text().to_owned(),
             user: seen.refused.user.clone(),
-            address: seen.refused.source.text(),
+            address: seen.refused.address(),
             user_agent: seen.refused.agent.clone(),
             count: seen.count,
             seconds_ago: now.saturating_duration_since(seen.last).as_secs(),
@@ -167,7 +156,7 @@ mod tests {
         let count = |call, agent: usize, seconds| {
             let (method, reason) = (Method::MemberList, Reason::NoLogin);
             let (user, agent) = (String::new(), agent.to_string());
-            let refused = Refused { method, reason, user, source: Source::Client(None), agent };
+            let refused = Refused { method, reason, user, address: None, agent };
             let change = Change::that_refuses(call, reason).unwrap();
             refusals.count(change, &refused, true, start + Duration::from_secs(seconds))
         };

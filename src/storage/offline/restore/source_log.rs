@@ -9,10 +9,12 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
+use engine_api::{Batch, Durability, Table};
 use quorate_config::Config;
 use quorate_core::apply::{StateMachine, StoredState};
 use quorate_core::cluster::membership::{Membership, server_version};
 use quorate_core::lease::min_ttl;
+use quorate_core::meta::ETCD_MEMBERS;
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_core::v2::{Store, Timestamp};
 use quorate_proto::{raftpb, walpb};
@@ -44,6 +46,9 @@ pub(super) struct SourceLog {
     /// The entries after that index.
     entries: Vec<raftpb::Entry>,
     commit: u64,
+    /// The source's row about older etcds, by whose rules it has applied entries.
+    etcds: Option<Vec<u8>>,
+    accepts_loss: bool,
 }
 
 impl SourceLog {
@@ -60,8 +65,11 @@ impl SourceLog {
             wal_dir: &plan.from.join("member/wal"),
             stored,
         };
+        let etcds = source.view()?.get(Table::Meta, ETCD_MEMBERS);
+        let etcds = etcds.map_err(|error| source.unreadable(error.into()))?.map(|row| row.to_vec());
+        let accepts_loss = plan.accepts_wal_loss;
         let why = match files.whole() {
-            Ok(log) => return Ok(log),
+            Ok(log) => return Ok(SourceLog { etcds, accepts_loss, ..log }),
             Err(why) => why,
         };
         let (log, kept) = files.sound_part();
@@ -72,7 +80,7 @@ impl SourceLog {
             )));
         }
         job.progress.warn(format!("{kept}, because {why}"));
-        Ok(log)
+        Ok(SourceLog { etcds, accepts_loss, ..log })
     }
 
     /// The size of the entries to replay.
@@ -92,8 +100,16 @@ impl SourceLog {
         job: &Job<'_>,
     ) -> Result<NamedEngine, OfflineError> {
         // Only a replay needs the index of all keys.
-        if self.entries.is_empty() {
+        if self.entries.is_empty() && self.etcds.is_none() {
             return Ok(engine);
+        }
+        if let Some(row) = self.etcds.take() {
+            let mut batch = Batch::default();
+            batch.put(Table::Meta, ETCD_MEMBERS, row);
+            engine
+                .engine
+                .commit(&batch, Durability::Buffered)
+                .map_err(|error| engine.failed(error))?;
         }
         let ttl_min = min_ttl(Config::default().raft.election_ms);
         let restored = StateMachine::restore(&*engine.view()?, blank(), ttl_min, server_version());
@@ -111,6 +127,13 @@ impl SourceLog {
                     with_causes(&error)
                 ))
             })?;
+        }
+        if let Some(doubt) = replayer.machine.etcds().doubt().filter(|_| !self.accepts_loss) {
+            return Err(OfflineError::Refused(format!(
+                "acknowledged writes may be lost: what an etcd has made of entry {} of the WAL depends on its \
+                 release. Start etcd on the directory, and save a snapshot. Or pass --accept-wal-loss",
+                doubt.index
+            )));
         }
         replayer.commit()?;
         self.v2 = has_v2.then_some(replayer.machine.v2);
@@ -252,7 +275,7 @@ impl Files<'_> {
         if let Some(v2) = &mut v2 {
             v2.replay(&entries, members, now()).map_err(|error| with_causes(&error))?;
         }
-        Ok(SourceLog { v2, entries: rest, commit })
+        Ok(SourceLog { v2, entries: rest, commit, ..SourceLog::default() })
     }
 
     /// The record of the newest snapshot file, or that of the WAL's beginning.

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Table, View};
 use quorate_core::cluster::membership::MemberRecord;
-use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
+use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, ETCD_MEMBERS, TERM, conf_state_json};
 use quorate_core::mvcc::compact::SCHEDULED;
 use quorate_core::mvcc::encoding::{parse_revision_key, revision_key};
 use quorate_core::snap::{V2Member, V2Membership};
@@ -254,6 +254,7 @@ fn new_members(
         batch.put(Table::Members, id.to_string(), record);
     }
     let number = |number: u64| number.to_be_bytes().to_vec();
+    batch.delete(Table::Meta, ETCD_MEMBERS);
     batch.put(Table::Meta, CONSISTENT_INDEX, number(born.hard_state.commit));
     batch.put(Table::Meta, TERM, number(born.hard_state.term));
     batch.put(Table::Meta, CONF_STATE, conf_state_json(&conf_state(members)));
