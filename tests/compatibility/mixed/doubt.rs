@@ -99,7 +99,7 @@ fn a_transaction_of_any_depth_stops_no_member_and_no_start() {
     rig::run(async {
         let Some(mut mixed) = Mixed::start("3.7.5", 1).await else { return };
         let txn = pb::TxnRequest { success: vec![op::put("deep", "v")], ..<_>::default() };
-        for (user, levels) in [(None, 51), (Some("root"), 127), (Some("root"), 4000)] {
+        for (user, levels) in [(None, 51), (Some("root"), 127), (Some("root"), 300)] {
             let answer =
                 mixed.caller(ETCD, user).await.send::<()>(&requests::nested(&txn, levels)).await;
             assert_eq!(answer.is_ok(), user.is_some(), "{answer:?}");

@@ -123,7 +123,7 @@ impl Mixed {
     /// Disarms the alarms. Then each member has to serve, have the etcd's state, and take a write
     /// that the etcd applies.
     async fn assert_all_serve(&mut self) {
-        let (root, ports) = (self.caller(ETCD, Some("root")).await, self.cluster.client_ports());
+        let root = self.caller(ETCD, Some("root")).await;
         for kind in [pb::AlarmType::Corrupt, pb::AlarmType::Nospace] {
             root.send::<()>(&requests::alarm(AlarmAction::Deactivate, kind as i32)).await.unwrap();
         }
@@ -131,8 +131,8 @@ impl Mixed {
         root.send::<()>(&requests::put("through etcd")).await.unwrap();
         let story = self.story.join("\n");
         for node in [1, 2] {
-            let member = root.at(ports[node]);
             self.wait_serving(node).await;
+            let member = self.caller(node, Some("root")).await;
             let written = member.send::<pb::PutResponse>(&requests::put("through Quorate")).await;
             let keys = Self::keys(&root).await.unwrap();
             assert!(written.is_ok(), "{written:?} after\n{story}");

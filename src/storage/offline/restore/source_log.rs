@@ -115,7 +115,7 @@ impl SourceLog {
         let restored = StateMachine::restore(&*engine.view()?, blank(), ttl_min, server_version());
         let restored = restored.map_err(|error| engine.failed(error))?;
         let (mut machine, has_v2) = (restored.machine, self.v2.is_some());
-        (machine.v2, machine.now) = (self.v2.take().unwrap_or_else(Store::new), now());
+        (machine.v2, machine.now) = (self.v2.take().unwrap_or_default(), now());
         let mut replayer =
             Replayer::new(engine, machine, restored.unfinished, &mut |_, _| job.check())?;
         for entry in &self.entries {

@@ -31,11 +31,15 @@ pub struct Entry {
 /// Tells the leases with the same ID apart: returns the index of the grant whose lease exists after
 /// `entries`. The first lease has 0. This is the judge's view, and calls no code of the product.
 pub fn lease_of(entries: &[Entry]) -> Option<usize> {
-    entries.iter().zip(1..).fold(Some(0), |lease, (entry, index)| match entry.request {
-        Request::Grant => lease.or(Some(index)),
-        Request::Revoke | Request::Expiry { .. } => None,
-        Request::Checkpoint(_) => lease,
-    })
+    let mut lease = Some(0);
+    for (entry, index) in entries.iter().zip(1..) {
+        lease = match entry.request {
+            Request::Grant => lease.or(Some(index)),
+            Request::Revoke | Request::Expiry { .. } => None,
+            Request::Checkpoint(_) => lease,
+        };
+    }
+    lease
 }
 
 impl Leases {
