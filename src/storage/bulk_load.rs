@@ -6,7 +6,7 @@ use bytes::{Bytes, BytesMut};
 use engine_api::{Batch, Durability, Table};
 
 use quorate_core::bbolt::{BboltError, ReadAt, Reader};
-use quorate_core::meta;
+use quorate_core::mvcc::saved_index::MARKS;
 use quorate_core::policy::batch_rule::BATCH_BYTES;
 
 /// The maximum number of operations, and the approximate maximum number of bytes, in one engine
@@ -40,10 +40,10 @@ impl Default for Batches {
 }
 
 impl Batches {
-    /// Adds a row, unless it describes only the member that it comes from. Returns a commit
+    /// Adds a row, unless it identifies the source engine's saved index files. Returns a commit
     /// that is due.
     pub fn add(&mut self, table: Table, key: &[u8], value: &[u8]) -> Option<(Batch, Durability)> {
-        if table == Table::Meta && meta::is_private(key) {
+        if (table, key) == (Table::Meta, MARKS) {
             return None;
         }
         self.bytes += (key.len() + value.len()) as u64;

@@ -105,7 +105,9 @@ impl Founder<'_> {
         let lists_peer = list.iter().any(|member| member.id == peer.0 && !is_own(member));
         let may_have_run = |it: &MemberRecord| !it.is_learner || !it.client_urls.is_empty();
         let claims = |it: &MemberRecord| is_own(it) && (self.is_quarantined || may_have_run(it));
-        self.may_be_contested() && lists_peer && list.iter().any(claims)
+        // Founders that wait beside this cluster list it too, but have never had a leader.
+        let has_served = list.iter().any(|member| !member.client_urls.is_empty());
+        self.may_be_contested() && lists_peer && has_served && list.iter().any(claims)
     }
 }
 
@@ -324,11 +326,13 @@ mod tests {
         // Each case has the founding, the founder's members and removed members, and the list of
         // member 2.
         type Listed<'a> = &'a [(u64, &'a str, bool)];
-        let cases: [(_, Listed, &[u64], Listed, _); 9] = [
+        let cases: [(_, Listed, &[u64], Listed, _); 10] = [
             (alone, &[own], &[], &[own, peer], true),
             (alone, &[own], &[], &[(7, "own", true), peer], true),
             // A voter may have voted without publishing itself.
             (alone, &[own], &[], &[(7, "own", false), peer], true),
+            // Nobody has published anything, so that cluster has never served.
+            (alone, &[own], &[], &[(7, "own", false), (2, "peer", false)], false),
             // Only the founder's ID matches.
             (alone, &[own], &[], &[(1, "other", true), peer], false),
             // The list does not come from the member that dialled.
