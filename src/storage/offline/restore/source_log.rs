@@ -9,7 +9,7 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use engine_api::{Batch, Durability, Table};
+use engine_api::Table;
 use quorate_config::Config;
 use quorate_core::apply::{StateMachine, StoredState};
 use quorate_core::cluster::membership::{Membership, server_version};
@@ -46,8 +46,8 @@ pub(super) struct SourceLog {
     /// The entries after that index.
     entries: Vec<raftpb::Entry>,
     commit: u64,
-    /// The source's row about older etcds, by whose rules it has applied entries.
-    etcds: Option<Vec<u8>>,
+    /// Whether the source has run beside an older etcd, and so may be in doubt.
+    knows_etcds: bool,
     accepts_loss: bool,
 }
 
@@ -66,10 +66,10 @@ impl SourceLog {
             stored,
         };
         let etcds = source.view()?.get(Table::Meta, ETCD_MEMBERS);
-        let etcds = etcds.map_err(|error| source.unreadable(error.into()))?.map(|row| row.to_vec());
+        let knows_etcds = etcds.map_err(|error| source.unreadable(error.into()))?.is_some();
         let accepts_loss = plan.accepts_wal_loss;
         let why = match files.whole() {
-            Ok(log) => return Ok(SourceLog { etcds, accepts_loss, ..log }),
+            Ok(log) => return Ok(SourceLog { knows_etcds, accepts_loss, ..log }),
             Err(why) => why,
         };
         let (log, kept) = files.sound_part();
@@ -80,7 +80,7 @@ impl SourceLog {
             )));
         }
         job.progress.warn(format!("{kept}, because {why}"));
-        Ok(SourceLog { etcds, accepts_loss, ..log })
+        Ok(SourceLog { knows_etcds, accepts_loss, ..log })
     }
 
     /// The size of the entries to replay.
@@ -100,16 +100,8 @@ impl SourceLog {
         job: &Job<'_>,
     ) -> Result<NamedEngine, OfflineError> {
         // Only a replay needs the index of all keys.
-        if self.entries.is_empty() && self.etcds.is_none() {
+        if self.entries.is_empty() && !self.knows_etcds {
             return Ok(engine);
-        }
-        if let Some(row) = self.etcds.take() {
-            let mut batch = Batch::default();
-            batch.put(Table::Meta, ETCD_MEMBERS, row);
-            engine
-                .engine
-                .commit(&batch, Durability::Buffered)
-                .map_err(|error| engine.failed(error))?;
         }
         let ttl_min = min_ttl(Config::default().raft.election_ms);
         let restored = StateMachine::restore(&*engine.view()?, blank(), ttl_min, server_version());
