@@ -70,7 +70,9 @@ impl Cluster {
         self,
         request: pb::MemberUpdateRequest,
     ) -> Result<pb::MemberUpdateResponse, Status> {
-        self.0.member.update_member(MemberId(request.id), peer_urls(&request.peer_ur_ls)?).await?;
+        // As in etcd, an update keeps the order of its URLs.
+        peer_urls(&request.peer_ur_ls)?;
+        self.0.member.update_member(MemberId(request.id), request.peer_ur_ls).await?;
         Ok(pb::MemberUpdateResponse { header: self.header(), members: self.members() })
     }
 
