@@ -4,6 +4,8 @@
 //!
 //! CONTRIBUTING.md, "A flag", lists the files to change for a new flag.
 
+use quorate_flags::address::without_password;
+
 use super::renamed::{self, Form};
 use super::slot::Slot;
 use super::types::words;
@@ -102,12 +104,6 @@ impl Flag {
         // before that check.
         matches!(self.name, "discovery-password" | "backup-to" | "backup-public-key")
     }
-
-    /// Whether the value is a URL that may hold a password, which must not be shown.
-    #[doc(hidden)]
-    pub fn takes_login(&self) -> bool {
-        matches!(self.name, "discovery" | "discovery-proxy")
-    }
 }
 
 /// The prefix of etcd's variables.
@@ -118,6 +114,35 @@ pub const OWN_PREFIX: &str = "QUORATE_";
 /// The flag of this name.
 pub fn find(name: &str) -> Option<&'static Flag> {
     FLAGS.iter().find(|flag| flag.name == name)
+}
+
+/// Hides the passwords in a value, which may be a list of URLs.
+pub(super) fn without_passwords(value: &str) -> String {
+    // A malformed URL may have a comma in its password. So only a scheme begins the next one.
+    let mut urls: Vec<String> = Vec::new();
+    for part in value.split(',') {
+        match urls.last_mut().filter(|_| !part.contains("://")) {
+            Some(url) => url.extend([",", part]),
+            None => urls.push(part.to_owned()),
+        }
+    }
+    Vec::from_iter(urls.iter().map(|url| without_password(url))).join(",")
+}
+
+/// Hides the secrets in a member's arguments. They are visible on this machine anyway, but logs and
+/// pages are read elsewhere.
+#[doc(hidden)]
+pub fn shown_args(args: &[String]) -> Vec<String> {
+    let is_secret = |flag: &str| {
+        flag.starts_with('-') && find(flag.trim_start_matches('-')).is_some_and(Flag::is_secret)
+    };
+    let previous = std::iter::once("").chain(args.iter().map(String::as_str));
+    let shown = previous.zip(args).map(|(previous, arg)| match arg.split_once('=') {
+        _ if is_secret(previous) => "(hidden)".to_owned(),
+        Some((flag, _)) if is_secret(flag) => format!("{flag}=(hidden)"),
+        _ => without_passwords(arg),
+    });
+    shown.collect()
 }
 
 /// Old flags that are accepted and ignored. They take no value, or a value after `=`.
@@ -474,5 +499,17 @@ mod tests {
             Some("peer-transport-security.cert-file")
         );
         assert_eq!(find("raft-read-timeout").unwrap().key(), None);
+    }
+
+    #[test]
+    fn shown_arguments_hold_no_password() {
+        for line in [
+            "--discovery http://u:P@h/t --discovery-proxy=u:P@h:1 --discovery-password P --name m",
+            "-discovery-password=P --discovery-endpoints=https://u:P@a:1,b:1 --name=u@h",
+            "--initial-cluster a=http://a:1,b=http://u:P@b:1,c=http://u:P@c:1",
+        ] {
+            let args = Vec::from_iter(line.split(' ').map(|arg| arg.replace('P', "x,y=z")));
+            assert_eq!(shown_args(&args).join(" "), line.replace('P', "(hidden)"));
+        }
     }
 }

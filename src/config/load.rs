@@ -4,8 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use quorate_flags::address::without_password;
-
 use super::duration::GoDuration;
 use super::error::ConfigError;
 use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag, Group};
@@ -283,8 +281,7 @@ fn parse_env(
                 let value = if flag.is_secret() { "(hidden)" } else { value };
                 sources.set.insert(flag.name);
                 sources.renamed.record_new(flag.name, &value.into());
-                let value =
-                    if flag.takes_login() { without_password(value) } else { value.to_owned() };
+                let value = super::flags::without_passwords(value);
                 sources.notices.push(Notice::VariableUsed { name: variable.clone(), value });
             }
             // etcd reports the last invalid variable.

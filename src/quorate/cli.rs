@@ -7,8 +7,8 @@ use std::net::UdpSocket;
 use std::path::Path;
 use std::process::ExitCode;
 
+use quorate_config::flags::shown_args;
 use quorate_config::{Asked, Config, ConfigError, Notice, Surroundings, Telling, help};
-use quorate_flags::address::without_password;
 use quorate_telemetry::logging::{self, LogError, Logging};
 
 pub use quorate_core::cluster::membership::{ETCD_VERSION, server_version};
@@ -296,35 +296,6 @@ fn log_args(args: &[String]) {
     tracing::info!(args = logging::list(shown_args(args)).value(), "Running: ");
 }
 
-/// Hides the passwords in `args`. The command line is visible on this machine anyway, but the log
-/// may be sent elsewhere.
-fn shown_args(args: &[String]) -> Vec<String> {
-    let (mut hidden, mut is_url) = (false, false);
-    let takes_login =
-        |name: &str| quorate_config::flags::find(name).is_some_and(|flag| flag.takes_login());
-    let is_secret =
-        |name: &str| quorate_config::flags::find(name).is_some_and(|flag| flag.is_secret());
-    let shown = args.iter().map(|arg| {
-        let name = arg.trim_start_matches('-');
-        if std::mem::take(&mut hidden) {
-            return "(hidden)".to_owned();
-        }
-        if std::mem::take(&mut is_url) {
-            return without_password(arg);
-        }
-        match name.split_once('=') {
-            Some((name, _)) if is_secret(name) => format!("--{name}=(hidden)"),
-            Some((name, _)) if takes_login(name) => without_password(arg),
-            _ => {
-                hidden = arg.starts_with('-') && is_secret(name);
-                is_url = arg.starts_with('-') && takes_login(name);
-                arg.clone()
-            }
-        }
-    });
-    shown.collect()
-}
-
 /// Reports why a configuration is rejected, and returns the exit code.
 fn refuse(args: &[String], error: &ConfigError, notices: &[Notice]) -> ExitCode {
     match error.telling() {
@@ -451,12 +422,5 @@ mod tests {
         for name in ["quorate Version", "etcd API Version", "Rust Version", "OS/Arch"] {
             assert!(text.contains(&format!("\n{name}: ")), "{name}");
         }
-    }
-
-    #[test]
-    fn logged_arguments_hold_no_password() {
-        let line = "--discovery http://u:P@h/t --discovery-proxy=u:P@h:1 --discovery-password P";
-        let args: Vec<String> = line.split(' ').map(str::to_owned).collect();
-        assert_eq!(shown_args(&args).join(" "), line.replace('P', "(hidden)"));
     }
 }

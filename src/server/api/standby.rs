@@ -161,10 +161,6 @@ impl PageSource for UnderRepair {
     fn raft_status(&self) -> serde_json::Value {
         serde_json::json!({})
     }
-
-    fn cmdline(&self) -> Vec<String> {
-        std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect()
-    }
 }
 
 #[cfg(test)]

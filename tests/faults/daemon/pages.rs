@@ -218,6 +218,17 @@ fn profiles_are_served_if_asked_for_and_gos_tool_reads_them() {
 }
 
 #[test]
+fn pages_and_the_log_show_no_secret_of_the_command_line() {
+    let secrets = ["--discovery-password", "hush", "--discovery-proxy=http://u:hush@127.0.0.1:1"];
+    let setup = Setup::new(&[&secrets[..], &["--enable-pprof"]].concat());
+    let daemon = setup.start();
+    let pages = ["/debug/vars", "/debug/pprof/cmdline"].map(|path| daemon.http(path).body);
+    for text in pages.into_iter().chain([daemon.log_text()]) {
+        assert!(text.contains("--discovery-password") && !text.contains("hush"), "{text}");
+    }
+}
+
+#[test]
 fn browsers_and_hosts_are_let_in_as_configured() {
     let allow = |answer: &Http| answer.headers.get("access-control-allow-origin").cloned();
     let setup = Setup::new(&[]);

@@ -271,10 +271,6 @@ impl PageSource for Healthy {
     fn raft_status(&self) -> serde_json::Value {
         serde_json::json!({})
     }
-
-    fn cmdline(&self) -> Vec<String> {
-        Vec::new()
-    }
 }
 
 /// Serves the pages of a healthy member from a single-threaded runtime until the test process ends.

@@ -99,10 +99,6 @@ impl PageSource for HttpMember {
             "leadtransferee": "0",
         })
     }
-
-    fn cmdline(&self) -> Vec<String> {
-        std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect()
-    }
 }
 
 #[cfg(test)]

@@ -62,9 +62,6 @@ pub trait PageSource: Send + Sync {
     /// The object `raft.status` of `/debug/vars`: id, term, vote, commit, lead, raftState, applied,
     /// progress (id → match, next, state; on a leader), leadtransferee. IDs are hex strings.
     fn raft_status(&self) -> serde_json::Value;
-
-    /// The program's arguments, its name first.
-    fn cmdline(&self) -> Vec<String>;
 }
 
 /// The future that [`PageSource::read`] returns.
@@ -94,6 +91,12 @@ pub fn client_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> 
 pub fn metrics_router(member: Arc<dyn PageSource>, metrics: &'static Metrics) -> Router {
     let router = Router::new().route("/metrics", any(scrape)).merge(health::routes());
     router.fallback(not_found).with_state(Subject { member, metrics })
+}
+
+/// Returns the program's name and arguments, without their secrets.
+pub(super) fn command_line() -> Vec<String> {
+    let args = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned());
+    quorate_config::flags::shown_args(&Vec::from_iter(args))
 }
 
 async fn version(State(Subject { member, .. }): State<Subject>, request: Request) -> Response {
@@ -152,7 +155,7 @@ async fn variables(State(Subject { member, .. }): State<Subject>, request: Reque
     let limit = OpenFiles::count().map_or(0, |files| files.limit);
     let body = format!(
         "{{\n\"cmdline\": {},\n\"file_descriptor_limit\": {limit},\n\"memstats\": {memory},\n\"raft.status\": {}\n}}\n",
-        serde_json::Value::from(member.cmdline()),
+        serde_json::Value::from(command_line()),
         member.raft_status(),
     );
     page(StatusCode::OK, HeaderValue::from_static("application/json; charset=utf-8"), body)
@@ -250,7 +253,7 @@ mod tests {
         let answer = get(Fake::default(), "/debug/vars").await;
         assert_eq!(answer.header("content-type"), Some("application/json; charset=utf-8"));
         let object: serde_json::Value = serde_json::from_slice(&answer.body).expect("it is JSON");
-        assert_eq!(object["cmdline"], serde_json::json!(["quorate", "--name=\"m\""]));
+        assert_eq!(object["cmdline"][0], std::env::args().next().unwrap());
         assert_eq!(object["raft.status"]["raftState"], "StateLeader");
         assert!(object["file_descriptor_limit"].as_u64().expect("a number") > 0);
         assert!(object["memstats"]["Sys"].as_u64().expect("a number") > 0);

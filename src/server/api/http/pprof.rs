@@ -92,8 +92,7 @@ async fn missing(Path(name): Path<String>) -> Response {
 }
 
 async fn cmdline() -> Response {
-    let args: Vec<_> = std::env::args_os().map(|arg| arg.to_string_lossy().into_owned()).collect();
-    plain(StatusCode::OK, args.join("\0"))
+    plain(StatusCode::OK, super::pages::command_line().join("\0"))
 }
 
 /// Returns the function names for the requested addresses, which are separated by plus signs.

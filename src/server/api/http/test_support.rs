@@ -72,10 +72,6 @@ impl PageSource for Fake {
     fn raft_status(&self) -> serde_json::Value {
         serde_json::json!({ "id": "1", "raftState": "StateLeader" })
     }
-
-    fn cmdline(&self) -> Vec<String> {
-        vec!["quorate".into(), "--name=\"m\"".into()]
-    }
 }
 
 pub struct Answer {
