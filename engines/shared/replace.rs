@@ -40,13 +40,28 @@ pub fn dir_of(path: &Path) -> &Path {
 /// Gives `file` the owner, group and mode of the file at `other`, if there is one (best effort).
 /// Otherwise a tool run as root would leave a file that the original owner cannot open.
 pub fn own_like(file: &File, other: &Path) {
+    own(file, other, |mode| mode);
+}
+
+/// Like [`own_like`], for a file with secrets. The mode becomes [`private`].
+pub fn own_privately_like(file: &File, other: &Path) {
+    own(file, other, private);
+}
+
+/// Returns a mode without rights for others. One that had some was not chosen for secrets, so the
+/// group loses its rights too.
+pub fn private(mode: u32) -> u32 {
+    if mode & 0o007 == 0 { mode } else { mode & 0o700 }
+}
+
+fn own(file: &File, other: &Path, mode: fn(u32) -> u32) {
     let Ok(old) = fs::metadata(other) else { return };
     if may_be_planted(other, &old) {
         return;
     }
     // If the group cannot be preserved, do not grant its permissions to a different group.
     let kept = if fchown(file, None, Some(old.gid())).is_ok() { 0o777 } else { 0o707 };
-    let _ = file.set_permissions(Permissions::from_mode(old.mode() & kept));
+    let _ = file.set_permissions(Permissions::from_mode(mode(old.mode()) & kept));
     let _ = fchown(file, Some(old.uid()), None);
 }
 

@@ -1,5 +1,7 @@
 //! Reads keys as they were at a moment.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
 use engine_api::Options;
@@ -45,7 +47,9 @@ pub(super) fn scratch_engine(dir: &Path) -> Result<NamedEngine, BackupError> {
 
 impl Backup {
     pub(super) fn scratch_dir(&self) -> Result<TempDir, BackupError> {
-        let made = tempfile::Builder::new().prefix("quorate-backup-").tempdir_in(&self.temp_dir);
+        let mut builder = tempfile::Builder::new();
+        builder.prefix("quorate-backup-").permissions(Permissions::from_mode(0o700));
+        let made = builder.tempdir_in(&self.temp_dir);
         Ok(made.map_err(FileError::at("create a directory in", &self.temp_dir))?)
     }
 

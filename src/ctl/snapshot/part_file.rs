@@ -2,10 +2,10 @@
 
 use std::fs::{self, File, OpenOptions, TryLockError};
 use std::io::{self, Write};
-use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 
-use engine_shared::replace::{beside, dir_of, follow_links, own_like};
+use engine_shared::replace::{beside, dir_of, follow_links, own_privately_like, private};
 
 use crate::failure::{Exit, Failure};
 
@@ -38,14 +38,24 @@ fn refuse_special(found: io::Result<fs::Metadata>) -> io::Result<()> {
     }
 }
 
-/// Opens a file, locks it and empties it.
+/// Creates a file and locks it. One that was left there is removed, because others may own it or
+/// have it open.
 fn open(part: &Path) -> io::Result<File> {
     loop {
         // Refuse a symlink, because the user did not name its target.
         refuse_special(fs::symlink_metadata(part))?;
         // Backups hold secrets.
-        let mut options = OpenOptions::new();
-        let file = options.write(true).create(true).truncate(false).mode(0o600).open(part)?;
+        let made = OpenOptions::new().write(true).create_new(true).mode(0o600).open(part);
+        let is_new = made.is_ok();
+        let file = match made {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
+                match OpenOptions::new().write(true).open(part) {
+                    Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                    left => left?,
+                }
+            }
+            made => made?,
+        };
         // Any other error means that the file system does not support locks.
         if let Err(TryLockError::WouldBlock) = file.try_lock() {
             return Err(io::Error::other("another process is saving a snapshot there"));
@@ -54,8 +64,10 @@ fn open(part: &Path) -> io::Result<File> {
         let locked = file.metadata()?;
         match fs::metadata(part) {
             Ok(named) if (named.dev(), named.ino()) == (locked.dev(), locked.ino()) => {
-                file.set_len(0)?;
-                return Ok(file);
+                if is_new {
+                    return Ok(file);
+                }
+                fs::remove_file(part)?;
             }
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
             _ => {}
@@ -85,7 +97,7 @@ impl PartFile {
     /// If a step fails. A failure before the rename leaves the existing file unchanged, unless it
     /// is a mount point.
     pub fn finish(mut self) -> Result<(), Failure> {
-        own_like(&self.file, &self.path);
+        own_privately_like(&self.file, &self.path);
         self.file.sync_all().map_err(|error| failed("sync", &self.part, &error))?;
         match fs::rename(&self.part, &self.path) {
             Err(error) if error.kind() == io::ErrorKind::ResourceBusy => return self.overwrite(),
@@ -103,6 +115,9 @@ impl PartFile {
     fn overwrite(mut self) -> Result<(), Failure> {
         let copied = File::open(&self.part).and_then(|mut part| {
             let mut file = File::create(&self.path)?;
+            // Like the owner of a replaced file, this is best effort: only the owner may do it.
+            let mode = fs::Permissions::from_mode(private(file.metadata()?.mode() & 0o777));
+            let _ = file.set_permissions(mode);
             io::copy(&mut part, &mut file)?;
             file.sync_all()
         });
@@ -125,7 +140,7 @@ impl Drop for PartFile {
 
 #[cfg(test)]
 mod tests {
-    use std::os::unix::fs::{PermissionsExt, symlink};
+    use std::os::unix::fs::symlink;
 
     use super::*;
 
@@ -175,6 +190,22 @@ mod tests {
         assert!(link.is_symlink());
         assert_eq!(fs::read(&target).unwrap(), b"new");
         assert_eq!(fs::metadata(&target).unwrap().mode() & 0o777, 0o640);
+    }
+
+    #[test]
+    fn others_get_no_rights_from_an_earlier_file() {
+        for (earlier, mode) in [("a.db", 0o644), ("a.db", 0o666), ("a.db.part", 0o644)] {
+            let folder = tempfile::tempdir().unwrap();
+            let (earlier, path) = (folder.path().join(earlier), folder.path().join("a.db"));
+            fs::write(&earlier, "").unwrap();
+            fs::set_permissions(&earlier, fs::Permissions::from_mode(mode)).unwrap();
+            let reader = File::open(&earlier).unwrap();
+            let mut file = PartFile::create(&path).unwrap();
+            file.write(b"secret").unwrap();
+            file.finish().unwrap();
+            assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, 0o600, "{earlier:?}");
+            assert_eq!(io::read_to_string(reader).unwrap(), "");
+        }
     }
 
     #[test]
