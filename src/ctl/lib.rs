@@ -41,6 +41,7 @@ mod watch;
 mod web_console;
 
 use std::ffi::{OsStr, OsString};
+use std::io::Write as _;
 use std::pin::Pin;
 use std::process::ExitCode;
 
@@ -54,7 +55,7 @@ use globals::Globals;
 use output::tell;
 
 pub use completion::{completed_command, script as completion, with_choices};
-pub use output::drawn as table;
+pub use output::{drawn as table, listed, write_text};
 pub use values::size;
 pub use web_console::command as console_command;
 
@@ -93,7 +94,8 @@ pub fn command() -> clap::Command {
 fn report(failure: &Failure) {
     if !failure.message.is_empty() {
         let style = console::Style::new().for_stderr().red().bold();
-        tell(format_args!("{} {failure}", style.apply_to("Error:")));
+        let _unheard = write!(std::io::stderr(), "{} ", style.apply_to("Error:"));
+        tell(failure);
     }
     if let Some(hint) = &failure.hint {
         tell(hint);

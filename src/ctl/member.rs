@@ -12,7 +12,9 @@ use crate::globals::Globals;
 use crate::kv::get::is_serializable;
 use crate::maintenance::replace::{self, ReplaceArgs};
 use crate::maintenance::roll::{self, RollArgs};
-use crate::output::{self, Object, Page, Reply, Table, Unsupported, list, quoted};
+use crate::output::{
+    self, Object, Page, Reply, Table, Unsupported, list, listed, quoted, quoted_for_shell,
+};
 use crate::values::unsigned;
 
 #[derive(Subcommand, Debug)]
@@ -184,9 +186,9 @@ pub fn join_settings<'a>(
     format!(
         "ETCD_NAME={}\nETCD_INITIAL_CLUSTER={}\nETCD_INITIAL_ADVERTISE_PEER_URLS={}\n\
          ETCD_INITIAL_CLUSTER_STATE=\"existing\"",
-        quoted(name),
-        quoted(&cluster.join(&b',')),
-        quoted(peer_urls.as_bytes())
+        quoted_for_shell(name),
+        quoted_for_shell(&cluster.join(&b',')),
+        quoted_for_shell(peer_urls.as_bytes())
     )
 }
 
@@ -327,9 +329,9 @@ fn table(reply: &pb::MemberListResponse) -> Table {
             format!("{:x}", member.id),
             // A member has no name until it has started.
             if member.name.is_empty() { "unstarted" } else { "started" }.to_owned(),
-            member.name.clone(),
-            member.peer_ur_ls.join(","),
-            member.client_ur_ls.join(","),
+            listed(&member.name),
+            listed(&member.peer_ur_ls.join(",")),
+            listed(&member.client_ur_ls.join(",")),
             member.is_learner.to_string(),
         ]
     };

@@ -9,6 +9,11 @@ pub fn word(text: &str) -> String {
     }
 }
 
+/// Quotes a path as one word.
+pub fn path(path: &std::path::Path) -> String {
+    word(&path.to_string_lossy())
+}
+
 /// A line that a POSIX shell splits into these words.
 pub fn line(words: &[impl AsRef<str>]) -> String {
     Vec::from_iter(words.iter().map(|it| word(it.as_ref()))).join(" ")

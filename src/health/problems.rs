@@ -44,7 +44,12 @@ pub struct Problem {
 
 impl Problem {
     pub(super) fn add_command(&mut self, words: &str) {
-        self.commands.push(words.split(' ').map(str::to_owned).collect());
+        self.add_words(words.split(' '));
+    }
+
+    /// Adds a command with words that a member has reported, and that may contain spaces.
+    pub(super) fn add_words<'a>(&mut self, words: impl IntoIterator<Item = &'a str>) {
+        self.commands.push(words.into_iter().map(str::to_owned).collect());
         self.command = self.commands.first().cloned();
     }
 

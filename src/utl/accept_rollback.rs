@@ -85,7 +85,7 @@ fn describe(copy: &StoppedCopy, json: bool) -> String {
         let all = serde_json::json!({"id": id, "name": name, "lastTerm": term, "lastIndex": index, "damage": damage});
         return format!("{all}\n");
     }
-    let member = if name.is_empty() { id } else { format!("{id} ({name})") };
+    let member = if name.is_empty() { id } else { format!("{id} ({})", quorate_ctl::listed(name)) };
     match &copy.end {
         Ok(end) => format!("member {member}: last term {}, last index {}\n", end.term, end.index),
         Err(error) => format!("member {member}: {error}\n"),

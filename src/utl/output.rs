@@ -1,7 +1,8 @@
 //! The standard output of commands, in the formats of etcdutl.
 
-use std::io::{self, Write};
+use std::io;
 
+use quorate_ctl::write_text;
 use serde::Serialize;
 
 use super::error::UtlError;
@@ -83,14 +84,13 @@ pub fn formatted(form: Format, cells: &[Cell], json: &impl Serialize) -> String 
 
 /// Writes to standard output.
 pub fn print(text: &str) -> Result<(), UtlError> {
-    let mut out = io::stdout().lock();
-    out.write_all(text.as_bytes()).and_then(|()| out.flush()).map_err(UtlError::Output)
+    write_text(io::stdout().lock(), text.as_bytes()).map_err(UtlError::Output)
 }
 
 /// Writes a line to standard error. A failure is ignored, because there is no place left to report
 /// it.
 pub fn tell(text: impl std::fmt::Display) {
-    let _ = writeln!(io::stderr(), "{text}");
+    let _ = write_text(io::stderr().lock(), format!("{text}\n").as_bytes());
 }
 
 #[cfg(test)]

@@ -100,7 +100,7 @@ impl CheckContext {
         let (key, range_end) = prefix_range(bytes(&prefix));
         let request = pb::RangeRequest { key, range_end, limit: 1, ..Default::default() };
         if !session.call(methods::RANGE, &request).await?.kvs.is_empty() {
-            let shown = prefix.to_string_lossy();
+            let shown = quorate_flags::shell::word(&prefix.to_string_lossy());
             let message = format!(
                 "prefix {} has keys. Delete with 'etcdctl del --prefix {shown}' first",
                 quoted(&bytes(&prefix))

@@ -9,7 +9,7 @@ use super::text::Detail;
 use super::{JsonList, KeyArgs, ShowArgs, open, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::{Format, print, tell};
+use crate::output::{Format, print_coloured, tell};
 
 #[derive(Args, Debug)]
 pub struct DiffArgs {
@@ -65,7 +65,7 @@ async fn show(
         }
         match format {
             Format::Json => list.add(&page.changes)?,
-            _ => print(text.as_bytes())?,
+            _ => print_coloured(text.as_bytes())?,
         }
         request.to = page.to;
         let Some(next) = page.next else { break page.restricted };

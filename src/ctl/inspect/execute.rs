@@ -20,7 +20,7 @@ use super::text::Detail;
 use super::{JsonList, ShowArgs, Spelling, json, tell_if_restricted};
 use crate::failure::{Exit, Failure};
 use crate::globals::Globals;
-use crate::output::{Format, line, print, tell};
+use crate::output::{Format, line, print, print_coloured, tell};
 use crate::signal::{Signal, interrupted};
 
 #[derive(Args, Debug)]
@@ -151,11 +151,12 @@ impl Execution<'_> {
         if is_json {
             writer.coloured = console::colors_enabled_stderr();
         }
+        let title = crate::program::printable(&self.title);
         let text = PlanText { plan, verb: self.verb, writer, lists_all };
         if !is_json {
-            text.write(&self.title, &mut |text| print(text.as_bytes()))?;
+            text.write(&title, &mut |text| print_coloured(text.as_bytes()))?;
         } else if asks {
-            text.write(&self.title, &mut |text| Ok(io::stderr().write_all(text.as_bytes())?))?;
+            text.write(&title, &mut |text| Ok(io::stderr().write_all(text.as_bytes())?))?;
         }
         tell_if_restricted(plan.restricted);
         text.warnings().for_each(tell);
@@ -189,7 +190,7 @@ impl Execution<'_> {
         if self.format == Format::Json {
             self.print_json(plan, Some(&outcome))?;
         } else if !plan.changes.is_empty() {
-            print(text.report(&outcome).as_bytes())?;
+            print_coloured(text.report(&outcome).as_bytes())?;
         }
         self.judge(&text, &outcome).map_err(|failure| Failure {
             code: signal.map_or(failure.code, |signal| signal.failure().code),

@@ -14,7 +14,7 @@ use super::text::{Detail, DiffWriter, MASKED, described, escaped, preview};
 use super::{JsonList, KeyArgs, open, page_limit, tell_if_restricted};
 use crate::failure::Failure;
 use crate::globals::Globals;
-use crate::output::{Format, print, tell};
+use crate::output::{Format, print_coloured, tell};
 
 #[derive(Args, Debug)]
 pub struct HistoryArgs {
@@ -202,7 +202,9 @@ pub async fn run(args: HistoryArgs, globals: &Globals) -> Result<(), Failure> {
             list.add(&Vec::from_iter(rows))?;
         } else {
             let older = older(&inspector, &request.keys, &page).await?;
-            print(table.page(&page.revisions, older.as_ref(), &times, &request.keys).as_bytes())?;
+            print_coloured(
+                table.page(&page.revisions, older.as_ref(), &times, &request.keys).as_bytes(),
+            )?;
         }
         shown += page.revisions.len() as u64;
         if page.next == 0 || args.limit != 0 && shown >= args.limit {

@@ -6,7 +6,8 @@ mod messages;
 mod page;
 mod table;
 
-use std::io::{self, Write};
+use std::io::{self, IsTerminal, Write};
+use std::sync::LazyLock;
 
 pub use json::{Members, Object, base64, list, string};
 pub use messages::Acknowledgement;
@@ -175,7 +176,8 @@ impl Printer {
     /// As [`Printer::render`], or if standard output cannot be written.
     pub fn show(&self, reply: &dyn Reply) -> Result<(), Failure> {
         let page = Page::for_stdout(self.hex, self.values_only);
-        print(&self.render(reply, page)?)
+        let text = self.render(reply, page)?;
+        if self.is_simple() { print_coloured(&text) } else { print(&text) }
     }
 
     pub fn is_simple(&self) -> bool {
@@ -183,11 +185,46 @@ impl Printer {
     }
 }
 
-/// Writes to standard output and flushes it.
+/// Writes to a stream and flushes it. A terminal gets control characters as `\xHH`, except tabs and
+/// newlines, because most texts have parts that users or servers have chosen.
+///
+/// # Errors
+/// If the stream cannot be written.
+pub fn write_text(mut stream: impl Write + IsTerminal, bytes: &[u8]) -> io::Result<()> {
+    if stream.is_terminal() {
+        let mut text = Vec::with_capacity(bytes.len());
+        page::visible(&mut text, bytes);
+        stream.write_all(&text)?;
+    } else {
+        stream.write_all(bytes)?;
+    }
+    stream.flush()
+}
+
+/// Writes to standard output, as [`write_text`] does.
 pub fn print(bytes: &[u8]) -> Result<(), Failure> {
+    Ok(write_text(io::stdout().lock(), bytes)?)
+}
+
+/// Writes to standard output without escaping. The caller has escaped all but its own colours.
+pub fn print_coloured(bytes: &[u8]) -> Result<(), Failure> {
     let mut out = io::stdout().lock();
     out.write_all(bytes)?;
     Ok(out.flush()?)
+}
+
+/// Returns a name or a key for a list on standard output. At a terminal, it is quoted if it could
+/// forge a line.
+pub fn listed(text: &str) -> String {
+    static IS_TERMINAL: LazyLock<bool> = LazyLock::new(|| io::stdout().is_terminal());
+    if *IS_TERMINAL { name(text) } else { text.to_owned() }
+}
+
+/// Returns `bytes` in double quotes, within which neither a shell nor systemd expands anything. For
+/// plain text, that is Go's quoting.
+pub fn quoted_for_shell(bytes: &[u8]) -> String {
+    // An interactive shell expands `!` from its history, and keeps a backslash before it.
+    quoted(bytes).replace('$', r"\$").replace('`', r"\`").replace('!', r#""'!'""#)
 }
 
 /// Writes a line to standard output.
@@ -198,5 +235,5 @@ pub fn line(text: impl std::fmt::Display) -> Result<(), Failure> {
 /// Writes a line to standard error. A failure is ignored, because there is no place left to report
 /// it.
 pub fn tell(text: impl std::fmt::Display) {
-    let _unheard = writeln!(io::stderr(), "{text}");
+    let _unheard = write_text(io::stderr().lock(), format!("{text}\n").as_bytes());
 }

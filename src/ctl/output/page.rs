@@ -36,7 +36,7 @@ impl Page {
     }
 
     pub fn line(&mut self, text: impl Display) {
-        writeln!(self.bytes, "{text}").expect("a Vec grows");
+        self.raw(format!("{text}\n").as_bytes());
     }
 
     /// Appends arbitrary bytes, escaped if the output is a terminal.
@@ -128,7 +128,7 @@ impl Page {
 
 /// Appends `bytes` with control characters escaped, except tabs and newlines, so that a value
 /// cannot control the terminal.
-fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
+pub(super) fn visible(to: &mut Vec<u8>, bytes: &[u8]) {
     for chunk in bytes.utf8_chunks() {
         for letter in chunk.valid().chars() {
             match letter {

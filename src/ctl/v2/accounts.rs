@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::exit::{BAD_ARGS, CommandExit};
 use super::flags::ParsedArgs;
 use super::session::Session;
-use crate::output::line;
+use crate::output::{self, line};
 use crate::password;
 
 #[derive(Clone, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
@@ -82,7 +82,7 @@ pub async fn list(session: &Session, path: &str, field: &str) -> Result<(), Comm
     let request = Request::new(Method::GET, &format!("/v2/auth/{path}"));
     let listed: Value = session.manage(session.client.call(&request)).await?;
     for entry in listed[path].as_array().into_iter().flatten() {
-        line(entry[field].as_str().unwrap_or_default())?;
+        line(output::listed(entry[field].as_str().unwrap_or_default()))?;
     }
     Ok(())
 }
@@ -132,7 +132,11 @@ pub async fn user(session: &Session, name: &str) -> Result<(), CommandExit> {
         .filter_map(|role| role["role"].as_str().or(role.as_str()))
         .collect();
     // etcdctl prints one leading space per role.
-    line(format_args!("User: {name}\nRoles: {}{}", " ".repeat(roles.len()), roles.join(" ")))?;
+    line(format_args!(
+        "User: {name}\nRoles: {}{}",
+        " ".repeat(roles.len()),
+        output::listed(&roles.join(" "))
+    ))?;
     Ok(())
 }
 
@@ -180,7 +184,7 @@ pub async fn add_role(session: &Session, name: &str) -> Result<(), CommandExit> 
 pub async fn role(session: &Session, name: &str) -> Result<(), CommandExit> {
     let Role { role, permissions: Permissions { kv }, .. } = get_role(session, name).await?;
     let listed = |paths: Option<Vec<String>>| -> String {
-        paths.into_iter().flatten().map(|path| format!("\n\t{path}")).collect()
+        paths.into_iter().flatten().map(|path| format!("\n\t{}", output::listed(&path))).collect()
     };
     line(format_args!("Role: {role}\nKV Read:{}\nKV Write:{}", listed(kv.read), listed(kv.write)))?;
     Ok(())
@@ -202,6 +206,7 @@ impl Access {
         }
         let clean = canonical(&path);
         if clean != path {
+            let clean = quorate_flags::shell::word(&clean);
             return Err(refused(format_args!("Not canonical path; please use `--path={clean}`")));
         }
         let (read, write) = match ["read", "write", "readwrite"].map(|flag| args.is(flag)) {

@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use http::Method;
 use quorate_client::v2::{Error, Request};
+use quorate_flags::shell;
 use serde::Serialize;
 use serde_json::Value;
 use tokio::time::sleep;
@@ -11,7 +12,7 @@ use tokio::time::sleep;
 use super::exit::{BAD_ARGS, CommandExit, SERVER_ERROR, UNHEALTHY};
 use super::flags::ParsedArgs;
 use super::session::{Member, Session};
-use crate::output::{line, tell};
+use crate::output::{line, listed, quoted_for_shell, tell};
 
 const HEALTH_PAUSE: Duration = Duration::from_secs(10);
 
@@ -33,12 +34,12 @@ pub async fn list(session: &Session) -> Result<(), CommandExit> {
         refused(format_args!("Failed to get leader:  {}", ended.message.trim_end()))
     })?;
     for Member { id, name, peer_urls, client_urls } in &members {
-        let peers = peer_urls.join(",");
-        match &**name {
+        let peers = listed(&peer_urls.join(","));
+        match &*listed(name) {
             "" => line(format_args!("{id}[unstarted]: peerURLs={peers}"))?,
             name => line(format_args!(
                 "{id}: name={name} peerURLs={peers} clientURLs={} isLeader={}",
-                client_urls.join(","),
+                listed(&client_urls.join(",")),
                 *id == leader.id
             ))?,
         }
@@ -48,16 +49,19 @@ pub async fn list(session: &Session) -> Result<(), CommandExit> {
 
 pub async fn add(session: &Session, name: &str, url: &str) -> Result<(), CommandExit> {
     let request = Request::new(Method::POST, "/v2/members").json(&Urls { peer_urls: vec![url] });
+    // Afterwards, the cluster may lack its quorum until the new member runs with these settings.
+    let mut members = session.manage(session.list()).await?;
     let added: Member = session.manage(session.client.call(&request)).await?;
-    line(format_args!("Added member named {name} with ID {} to cluster", added.id))?;
-    let members = session.manage(session.list()).await?;
-    let entries = members.iter().flat_map(|member| {
-        let name = if member.id == added.id { name } else { &member.name };
-        member.peer_urls.iter().map(move |url| format!("{name}={url}"))
-    });
+    line(format_args!("Added member named {} with ID {} to cluster", shell::word(name), added.id))?;
+    members.push(Member { name: name.to_owned(), ..added });
+    members.sort_by_key(|member| u64::from_str_radix(&member.id, 16).ok());
+    let entries = members
+        .iter()
+        .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
     let cluster = entries.collect::<Vec<_>>().join(",");
+    let [name, cluster] = [name, &cluster].map(|text| quoted_for_shell(text.as_bytes()));
     line(format_args!(
-        "\nETCD_NAME={name:?}\nETCD_INITIAL_CLUSTER={cluster:?}\nETCD_INITIAL_CLUSTER_STATE=\"existing\""
+        "\nETCD_NAME={name}\nETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE=\"existing\""
     ))?;
     Ok(())
 }
@@ -72,7 +76,7 @@ pub async fn remove(session: &Session, id: &str) -> Result<(), CommandExit> {
     for named in members.iter().filter(|member| member.name == id) {
         tell(format_args!(
             "Found a member named {id}; if this is correct, please use its ID, eg:\n\tetcdctl member remove {}",
-            named.id
+            shell::word(&named.id)
         ));
     }
     if !members.iter().any(|member| member.id == id) {

@@ -8,7 +8,7 @@ use quorate_client::v2::{Delete, Exists, Node, Response, Write};
 use super::exit::{BAD_ARGS, CommandExit};
 use super::flags::ParsedArgs;
 use super::session::Session;
-use crate::output::print;
+use crate::output::{listed, print};
 
 /// Returns the key, which is the first argument.
 pub fn key(args: &ParsedArgs) -> Result<&str, CommandExit> {
@@ -62,6 +62,7 @@ fn rendered(response: &Response, format: &str) -> Option<String> {
         "simple" => format!("{}\n", node.value),
         "extended" => {
             let Node { key, value, created_index, modified_index, ttl, .. } = node;
+            let key = listed(key);
             let previous = previous.map(|node| format!("PrevNode.Value: {}\n", node.value));
             let value = if is_delete { String::new() } else { format!("\n{value}\n") };
             format!(
@@ -105,7 +106,7 @@ pub async fn ls(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit>
     let node = response.node.unwrap_or_default();
     let mut text = String::new();
     if !node.dir {
-        text = format!("{}\n", node.key);
+        text = format!("{}\n", listed(&node.key));
     }
     for child in node.nodes.iter().flatten() {
         list(child, args.is("p"), &mut text);
@@ -117,7 +118,7 @@ pub async fn ls(session: &Session, args: &ParsedArgs) -> Result<(), CommandExit>
 /// Appends the names of a node and of all nodes below it, a line each.
 fn list(node: &Node, marks_directories: bool, text: &mut String) {
     let mark = if node.dir && marks_directories { "/" } else { "" };
-    text.push_str(&format!("{}{mark}\n", node.key));
+    text.push_str(&format!("{}{mark}\n", listed(&node.key)));
     for child in node.nodes.iter().flatten() {
         list(child, marks_directories, text);
     }

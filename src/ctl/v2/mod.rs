@@ -15,7 +15,7 @@ use std::process::ExitCode;
 
 use quorate_client::v2::Exists;
 
-use crate::output::print;
+use crate::output::{print, write_text};
 use crate::values::at_most;
 use accounts::{Access, nothing, single};
 use commands::{COMMANDS, Command, GLOBALS};
@@ -29,7 +29,7 @@ pub fn run(args: &[OsString]) -> ExitCode {
         Ok(()) => ExitCode::SUCCESS,
         Err(CommandExit { code, message }) => {
             // If this fails, there is no place left to report it.
-            std::io::Write::write_all(&mut std::io::stderr(), message.as_bytes()).ok();
+            write_text(std::io::stderr(), message.as_bytes()).ok();
             ExitCode::from(code)
         }
     }

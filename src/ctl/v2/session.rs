@@ -105,9 +105,10 @@ async fn endpoints(
 fn show(sent: &SentRequest<'_>) {
     let body = match sent.body {
         [] => String::new(),
-        body => format!(" -d {:?}", String::from_utf8_lossy(body)),
+        body => format!(" -d {}", crate::output::quoted_for_shell(body)),
     };
-    tell(format_args!("cURL Command: curl -X {} {}{body}", sent.method, sent.url));
+    let url = quorate_flags::shell::word(&sent.url);
+    tell(format_args!("cURL Command: curl -X {} {url}{body}", sent.method));
 }
 
 /// Returns the value of a timeout flag, or `default` seconds if it is not given. Zero means no

@@ -10,7 +10,7 @@ use super::exit::{BAD_ARGS, CommandExit, SERVER_ERROR};
 use super::flags::ParsedArgs;
 use super::keys::{key, show};
 use super::session::Session;
-use crate::output::{line, tell};
+use crate::output::{line, listed, tell};
 
 fn watcher(session: &Session, args: &ParsedArgs, key: &str) -> Watcher {
     let after = u64::try_from(args.number("after-index")).unwrap_or_default();
@@ -35,7 +35,7 @@ pub async fn watch(session: &Session, args: &ParsedArgs) -> Result<(), CommandEx
         let response = next(&mut watch, |_| {}).await?;
         if args.is("recursive") {
             let key = response.node.as_ref().map_or("", |node| &node.key);
-            line(format_args!("[{}] {key}", response.action))?;
+            line(format_args!("[{}] {}", response.action, listed(key)))?;
         }
         show(&response, &session.format)?;
         if !args.is("forever") {

@@ -43,7 +43,7 @@ fn peer_urls(cluster: &Cluster, member: &Member, evidence: &mut Evidence) {
         Some(configured) if configured.iter().all(|url| member.peer_urls.contains(url)) => {}
         Some(configured) => {
             let configured = configured.join(",");
-            let problem = warning(
+            let mut problem = warning(
                 format!(
                     "The stored peer URL of {name} is {stored}, not the configured {configured}"
                 ),
@@ -51,8 +51,9 @@ fn peer_urls(cluster: &Cluster, member: &Member, evidence: &mut Evidence) {
                  moved or was restored, store the configured one. Otherwise, correct its \
                  --initial-advertise-peer-urls.",
             );
-            let update = format!("member update {} --peer-urls={configured}", member.id);
-            evidence.refute(problem.command(&update).of(member));
+            let (id, urls) = (member.id.to_string(), format!("--peer-urls={configured}"));
+            problem.add_words(["member", "update", &id, &urls]);
+            evidence.refute(problem.of(member));
         }
         None if member.is_at_peer_url || cluster.members.iter().any(is_dialled_by) => {}
         None => evidence.unknown(format!(

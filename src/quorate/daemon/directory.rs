@@ -152,7 +152,7 @@ fn other_engine(data_dir: &Path, found: &BuiltIn, configured: &BuiltIn) -> Start
         Some(_) => format!(
             ", or convert it into a new directory: quorate utl engine convert --from-dir {} --to-dir \
              NEW --engine {}",
-            data_dir.display(),
+            quorate_flags::shell::path(data_dir),
             configured.name()
         ),
     };

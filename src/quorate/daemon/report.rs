@@ -225,7 +225,7 @@ fn peer_urls(member: &Member, configured: &[Url]) {
         hint = format!(
             "if this member has moved, run `etcdctl member update {id} --peer-urls={}`. If most members have moved, start \
              one with --force-new-cluster, update it, and add the others again",
-            url::join(configured)
+            quorate_flags::shell::word(&url::join(configured))
         ),
         "the configured peer URLs are not the stored ones, which the other members dial"
     );

@@ -62,7 +62,7 @@ pub fn is_force_due(config: &Config, disk: &SharedDisk) -> Result<bool, FileErro
             "ignored --force-new-cluster, which is left over: the last start had it too, and other \
              members may have joined since. Remove the flag. To force a new cluster again, start \
              once without the flag, or run `rm {}`, and then start with it",
-            file.path.display()
+            quorate_flags::shell::path(&file.path)
         );
     }
     Ok(is_alone)

@@ -224,7 +224,8 @@ pub async fn join(
     };
     let own = adopt(initial, &existing, &names).and_then(|adopted| {
         adopted.get(own_name).copied().ok_or_else(|| {
-            let urls = url::join(&config.cluster.advertise_peer_urls);
+            let urls = quorate_flags::shell::word(&url::join(&config.cluster.advertise_peer_urls));
+            let own_name = quorate_flags::shell::word(own_name);
             tracing::warn!(
                 "cluster-id" = %existing.id,
                 hint = format!("run `etcdctl member add {own_name} --learner --peer-urls={urls}`"),

@@ -8,7 +8,7 @@ use quorate_core::repair::history::{REPAIRS_MAX, WINDOW_S};
 use quorate_core::repair::policy::Obstacle;
 use quorate_core::repair::{DamageKind, Evidence, Finding};
 use quorate_core::types::MemberId;
-use quorate_flags::shell::word;
+use quorate_flags::shell::{path, word};
 use quorate_storage::repair::{DamagedDir, ReplaceError, history_path};
 use quorate_storage::wal::{SYNC_MARK, is_live_copy};
 
@@ -252,8 +252,4 @@ fn recipe(refusal: &Refusal) -> &'static str {
         ) => "\"A lost majority\", if the other pods do not come back with their volumes,",
         _ => "\"Replacing a member\"",
     }
-}
-
-fn path(path: &Path) -> String {
-    word(&path.to_string_lossy())
 }

@@ -9,6 +9,7 @@ mod commands;
 mod running;
 mod sockets;
 mod terminal;
+mod text;
 
 use std::ffi::OsStr;
 use std::os::unix::process::CommandExt;

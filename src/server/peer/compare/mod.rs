@@ -148,7 +148,7 @@ impl Comparison {
             let remedy = format!(
                 "a majority can be wrong, so nothing is replaced by itself; to take the majority's data, stop \
                  this member, run `touch {}`, and start it",
-                self.mark.display()
+                quorate_flags::shell::path(&self.mark)
             );
             tracing::error!(
                 "local-member-id" = %local,

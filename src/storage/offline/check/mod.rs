@@ -157,7 +157,7 @@ fn engine_remedy(dir: &Path) -> String {
     let mark = Marks::new(Arc::new(OsDisk), dir).path(DamageKind::Engine);
     format!(
         "run `touch {}`, because a start does not read all rows. Then {}",
-        mark.display(),
+        quorate_flags::shell::path(&mark),
         repair_remedy()
     )
 }
@@ -278,7 +278,7 @@ fn check_log(
         "{}. Without a backup, `quorate utl snapshot restore {} --data-dir NEW --accept-wal-loss` makes a new \
          cluster from the engine and the WAL up to the damage",
         repair_remedy(),
-        dir.display()
+        quorate_flags::shell::path(dir)
     );
     let damaged = wal::scrub(&OsDisk, wal, None, &mut unpaced)?;
     if !damaged.is_empty() {
