@@ -103,7 +103,7 @@ impl Drop for ClearOnDrop<'_> {
     }
 }
 
-fn compressed() -> Status {
+pub(super) fn compressed() -> Status {
     let text = "compressed requests are not supported in a namespace or with leasing";
     Status::new(code::UNIMPLEMENTED, text)
 }

@@ -6,6 +6,7 @@
 mod cache;
 mod caller;
 mod calls;
+mod confined;
 mod lease;
 mod leasing;
 mod members;
@@ -14,7 +15,7 @@ mod namespace;
 mod options;
 mod oversized;
 mod pages;
-mod range_stream;
+mod rewrite;
 mod routes;
 mod upstream;
 mod watch;
@@ -28,6 +29,7 @@ use std::os::unix::ffi::OsStrExt;
 use std::sync::Arc;
 use std::sync::atomic::AtomicI64;
 
+use bytes::Bytes;
 use http::{HeaderMap, Request, Response};
 use quorate_client::{Client, Dialer, Endpoint, EndpointError, Route, spawn};
 use quorate_flags::address;
@@ -303,26 +305,26 @@ impl Inner {
     ) -> Result<Response<Body>, Status> {
         let (mut parts, body) = request.into_parts();
         let (headers, path) = (&parts.headers, parts.uri.path());
-        let (route, handler) = route(path)?;
+        let namespace = &self.calls.namespace;
+        let (route, handler) =
+            if namespace.is_all() { route(path) } else { routes::route_in_namespace(path) }?;
         match handler {
             Handler::Watch => return Ok(self.watches.watch(headers, body, upstreams)),
             Handler::KeepAlive => return Ok(self.renewals.keep_alive(headers, body, upstreams)),
-            Handler::RangeStream if !self.calls.namespace.is_all() => {
-                let request = self
-                    .calls
-                    .range_stream_request(&request_frame(body, self.request_max).await?)?;
-                // Without this header, the member does not compress its responses, which the proxy
-                // has to rewrite.
-                parts.headers.remove(ENCODING);
-                let replies = pass_stream(route, &parts.headers, Upload::whole(request), upstreams);
-                let response = Box::pin(replies).await?;
-                return Ok(response.map(|body| range_stream::strip(body, &self.calls.namespace)));
+            Handler::RangeStream if !namespace.is_all() => {
+                let request = request_frame(body, self.request_max).await?;
+                let request = self.calls.range_stream_request(&request)?;
+                let replies =
+                    Box::pin(open_plain(route, parts.headers, request, upstreams)).await?;
+                return Ok(replies.map(|it| rewrite::strip(it, namespace, Namespace::leave_part)));
             }
-            // Clients of this service then fall back to paging with `Range`, as they do against
-            // etcd.
-            Handler::Inspect if !self.calls.namespace.is_all() => {
-                let text = "quoratepb.Inspect is not supported by the gRPC proxy in a namespace";
-                return Err(Status::new(code::UNIMPLEMENTED, text));
+            Handler::Observe => {
+                let request = request_frame(body, self.request_max).await?;
+                let request = namespace.enter_election(&request)?;
+                let replies =
+                    Box::pin(open_plain(route, parts.headers, request, upstreams)).await?;
+                let leave = Namespace::leave_election;
+                return Ok(replies.map(|it| rewrite::strip(it, namespace, leave)));
             }
             Handler::PassStream | Handler::RangeStream => {
                 return Box::pin(pass_stream(route, headers, Upload::new(body), upstreams)).await;
@@ -343,6 +345,7 @@ impl Inner {
             Handler::Txn => self.calls.txn(&call).await,
             Handler::Compact => self.calls.compact(&call).await,
             Handler::Restrict => self.calls.restrict(&call, route).await,
+            Handler::Confined(method) => Box::pin(self.calls.confined(&call, method, route)).await,
             Handler::Revoke => self.calls.revoke(&call).await,
             Handler::TimeToLive => self.calls.time_to_live(&call).await,
             Handler::Members => match Box::pin(self.proxies.list(upstreams)).await {
@@ -359,6 +362,18 @@ impl Inner {
         }
         Ok(reply(frame))
     }
+}
+
+/// Opens a stream whose responses the proxy has to rewrite.
+async fn open_plain(
+    route: Route,
+    mut headers: HeaderMap,
+    request: Bytes,
+    upstreams: &Upstreams,
+) -> Result<Response<Body>, Status> {
+    // Without this header, the member does not compress its responses.
+    headers.remove(ENCODING);
+    pass_stream(route, &headers, Upload::whole(request), upstreams).await
 }
 
 /// Forwards a streaming call. All such streams are read-only, so an immediate refusal is retried on

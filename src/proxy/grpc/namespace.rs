@@ -5,8 +5,8 @@ use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint};
 use quorate_proto::KeyValueBytes;
 use quorate_proto::etcdserverpb::{
-    Compare, RequestOp, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
-    response_op::Response,
+    Compare, RangeStreamResponse, RequestOp, ResponseOp, TxnRequest, TxnResponse,
+    request_op::Request, response_op::Response,
 };
 use quorate_proto::mvccpb::Event;
 
@@ -64,6 +64,12 @@ impl Namespace {
             parsed.key = key;
             *kv = KeyValueBytes::from(&parsed);
         }
+    }
+
+    /// Strips the prefix from the keys of a part of a `RangeStream`.
+    pub(crate) fn leave_part(&self, reply: &mut RangeStreamResponse) {
+        let kvs = reply.range_response.iter_mut().flat_map(|range| &mut range.kvs);
+        kvs.for_each(|kv| self.strip(kv));
     }
 
     /// Returns the encoded events with the prefix stripped from their keys, or `None` if there is

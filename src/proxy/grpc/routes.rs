@@ -1,7 +1,7 @@
 //! The methods that the proxies serve.
 
 use quorate_client::Route;
-use quorate_proto::methods::{Method, Service};
+use quorate_proto::methods::Method;
 
 use crate::web::status::{Status, code};
 
@@ -14,8 +14,10 @@ pub(crate) enum Handler {
     PassStream,
     Range,
     RangeStream,
-    /// Forwarded unchanged, but refused in a namespace, because the method refers to keys.
-    Inspect,
+    /// In a namespace, a unary call that `confined.rs` serves.
+    Confined(Method),
+    /// In a namespace, `Observe`.
+    Observe,
     Put,
     Delete,
     Txn,
@@ -34,7 +36,11 @@ impl Handler {
     pub(crate) fn is_stream(self) -> bool {
         matches!(
             self,
-            Handler::PassStream | Handler::RangeStream | Handler::KeepAlive | Handler::Watch
+            Handler::PassStream
+                | Handler::RangeStream
+                | Handler::Observe
+                | Handler::KeepAlive
+                | Handler::Watch
         )
     }
 }
@@ -42,7 +48,60 @@ impl Handler {
 /// Returns how to forward and handle a call, or gRPC's error for an unknown path.
 pub(crate) fn route(path: &str) -> Result<(Route, Handler), Status> {
     let method = Method::from_path(path).ok_or_else(|| unknown(path))?;
-    Ok((Route { path: method.path(), repeatable: method.is_idempotent() }, handler(method)))
+    Ok((route_of(method), handler(method)))
+}
+
+/// Like [`route`], for clients that are confined to a namespace. A method without a rule here is
+/// refused, so a new one cannot lead out of it.
+pub(super) fn route_in_namespace(path: &str) -> Result<(Route, Handler), Status> {
+    let method = Method::from_path(path).ok_or_else(|| unknown(path))?;
+    let handler = match method {
+        // Their handlers know the namespace.
+        Method::Range
+        | Method::RangeStream
+        | Method::Put
+        | Method::DeleteRange
+        | Method::Txn
+        | Method::Watch
+        | Method::LeaseTimeToLive => handler(method),
+        Method::Lock
+        | Method::Unlock
+        | Method::Campaign
+        | Method::Proclaim
+        | Method::Leader
+        | Method::Resign
+        | Method::LeaseRevoke
+        | Method::Alarm => Handler::Confined(method),
+        Method::Observe => Handler::Observe,
+        // These neither show nor change a current key. All namespaces share the revisions, which
+        // Kubernetes compacts through its proxy.
+        Method::Compact
+        | Method::RevisionTimes
+        | Method::LeaseGrant
+        | Method::LeaseKeepAlive
+        | Method::Authenticate
+        | Method::AuthStatus
+        | Method::MemberList
+        | Method::Status
+        | Method::Metrics
+        | Method::HealthCheck
+        | Method::HealthList
+        | Method::HealthWatch => handler(method),
+        _ => return Err(outside_namespace(method)),
+    };
+    Ok((route_of(method), handler))
+}
+
+/// Returns the refusal of a method. Its code makes clients of `quoratepb.Inspect` page with `Range`,
+/// as they do against etcd.
+pub(super) fn outside_namespace(method: Method) -> Status {
+    let path = method.path();
+    let text = format!("{path} reaches beyond the namespace of this proxy: call a member instead");
+    Status::new(code::UNIMPLEMENTED, text)
+}
+
+fn route_of(method: Method) -> Route {
+    Route { path: method.path(), repeatable: method.is_idempotent() }
 }
 
 fn handler(method: Method) -> Handler {
@@ -66,29 +125,8 @@ fn handler(method: Method) -> Handler {
         Method::LeaseKeepAlive => Handler::KeepAlive,
         Method::MemberList => Handler::Members,
         Method::Watch => Handler::Watch,
-        _ if is_namespaced(method.service()) => Handler::Inspect,
         _ if method.is_stream() => Handler::PassStream,
         _ => Handler::Pass,
-    }
-}
-
-/// Whether a namespace must refuse the methods of `service` that have no handler of their own.
-/// The match is exhaustive, so that a new service cannot bypass namespaces by default.
-fn is_namespaced(service: Service) -> bool {
-    match service {
-        Service::Kv | Service::Watch | Service::Inspect => true,
-        Service::Admin
-        | Service::Auth
-        | Service::Clients
-        | Service::Cluster
-        | Service::Election
-        | Service::Health
-        | Service::Lease
-        | Service::Limits
-        | Service::Lock
-        | Service::Maintenance
-        | Service::Monitor
-        | Service::Times => false,
     }
 }
 
@@ -110,6 +148,9 @@ mod tests {
     fn every_method_has_a_handler_of_its_call_type() {
         for &method in Method::ALL {
             assert_eq!(handler(method).is_stream(), method.is_stream(), "{method:?}");
+            if let Ok((_, handler)) = route_in_namespace(method.path()) {
+                assert_eq!(handler.is_stream(), method.is_stream(), "{method:?}");
+            }
         }
     }
 }

@@ -6,8 +6,10 @@ pub mod grpc;
 mod headers;
 mod http2;
 mod leasing;
+mod namespace;
 mod replacement;
 mod restarts;
+mod sites;
 
 use std::net::SocketAddr;
 use std::path::Path;

@@ -1,5 +1,4 @@
-//! Rewrites the responses of a `RangeStream` for a namespace, one at a time as the client reads
-//! them.
+//! Rewrites the responses of a stream for a namespace, one at a time as the client reads them.
 
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
@@ -8,13 +7,16 @@ use bytes::{Bytes, BytesMut};
 use hyper::body::{Body as HttpBody, Frame};
 use prost::Message;
 use quorate_client::frame;
-use quorate_proto::etcdserverpb::RangeStreamResponse;
 
 use super::namespace::Namespace;
 use crate::web::body::{Body, BoxError};
 
-/// Strips the prefix of `namespace` from the keys in a member's `replies`.
-pub(super) fn strip(replies: Body, namespace: &Namespace) -> Body {
+/// Applies `leave` to each of a member's `replies`.
+pub(super) fn strip<M: Message + Default + 'static>(
+    replies: Body,
+    namespace: &Namespace,
+    leave: fn(&Namespace, &mut M),
+) -> Body {
     if replies.is_end_stream() {
         // A trailers-only error response is left as it is, because its headers must end the stream.
         return replies;
@@ -22,17 +24,19 @@ pub(super) fn strip(replies: Body, namespace: &Namespace) -> Body {
     Body::Own(Box::pin(Stripped {
         replies,
         namespace: namespace.clone(),
+        leave,
         received: BytesMut::new(),
     }))
 }
 
-struct Stripped {
+struct Stripped<M> {
     replies: Body,
     namespace: Namespace,
+    leave: fn(&Namespace, &mut M),
     received: BytesMut,
 }
 
-impl HttpBody for Stripped {
+impl<M: Message + Default> HttpBody for Stripped<M> {
     type Data = Bytes;
     type Error = BoxError;
 
@@ -40,13 +44,12 @@ impl HttpBody for Stripped {
         self: Pin<&mut Self>,
         cx: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, BoxError>>> {
-        let Stripped { replies, namespace, received } = self.get_mut();
+        let Stripped { replies, namespace, leave, received } = self.get_mut();
         loop {
             if let Some(len) = frame::split(received)? {
                 let message = received.split_to(len).freeze().slice(frame::HEADER..);
-                let mut reply = RangeStreamResponse::decode(message)?;
-                let kvs = reply.range_response.iter_mut().flat_map(|range| &mut range.kvs);
-                kvs.for_each(|kv| namespace.strip(kv));
+                let mut reply = M::decode(message)?;
+                leave(namespace, &mut reply);
                 return Poll::Ready(Some(Ok(Frame::data(frame::encoded(&reply)))));
             }
             match ready!(Pin::new(&mut *replies).poll_frame(cx)?).map(Frame::into_data) {
