@@ -211,10 +211,12 @@ proxy-read-timeout: 0
 
 # --- Clients --------------------------------------------------------------------------------------
 
-# Origins whose pages may call from a browser, with commas, or *.
-cors: "*"
+# Origins whose pages may call from a browser, as scheme://host:port, with commas. Empty: none.
+# Risk: with *, every site that a user visits may read and write.
+cors: ""
 
-# Host names under which plain HTTP is served, with commas, or *. Names guard against DNS rebinding.
+# Host names under which plain HTTP is served, with commas. With *, these are all, but a loopback listener
+# serves v2's reads and WebSockets only under an address, localhost, an advertised name, or a name beside the *.
 host-whitelist: "*"
 
 # Where users' tokens come from: simple (random, in memory), empty for no tokens at all, or signed ones:

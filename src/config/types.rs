@@ -138,13 +138,18 @@ impl fmt::Display for Retention {
     }
 }
 
-/// The origins that CORS allows.
-#[derive(Clone, PartialEq, Eq, Default, Debug)]
+/// The origins that CORS allows. The default is none.
+#[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origins {
-    #[default]
     Any,
     /// Origins, as in the `Origin` header.
     Only(BTreeSet<String>),
+}
+
+impl Default for Origins {
+    fn default() -> Self {
+        Origins::Only(BTreeSet::new())
+    }
 }
 
 impl Origins {

@@ -10,6 +10,7 @@ pub mod http2_authority;
 mod http2_frames;
 pub mod http2_limits;
 pub mod receive_window;
+pub mod sites;
 pub mod status_client;
 pub mod tcp_listener;
 pub mod tls;

@@ -356,7 +356,7 @@ async fn answered(cluster: &Cluster, method: &str, path: &str, body: &[u8]) -> [
     let mut stream = TcpStream::connect(("127.0.0.1", cluster.members[0].peer_port)).await.unwrap();
     let length = body.len();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n\r\n"
     );
     stream.write_all(&[head.as_bytes(), body].concat()).await.unwrap();
     let mut answer = Vec::new();

@@ -487,7 +487,7 @@ fn headers(from: u64, changed: &[(&str, &str)]) -> String {
     let from = format!("{from:x}");
     let cluster = CLUSTER.to_string();
     let usual = [
-        ("Host", "peer"),
+        ("Host", "localhost"),
         ("X-Server-From", &*from),
         ("X-Server-Version", "3.4.23"),
         ("X-Min-Cluster-Version", "3.0.0"),

@@ -17,7 +17,6 @@ mod read_only;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::io;
 use std::path::PathBuf;
@@ -27,6 +26,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use quorate_client::{Dialer, KeepAlive, spawn};
+use quorate_net::sites::Sites;
 use quorate_net::tls::TlsError;
 use tokio::net::TcpListener;
 use tokio::time::sleep;
@@ -76,8 +76,8 @@ pub struct Settings {
     pub write_timeout: Duration,
     /// The timeout for each read from a member. Zero means no timeout.
     pub read_timeout: Duration,
-    /// The allowed CORS origins, or `None` to allow all.
-    pub origins: Option<BTreeSet<String>>,
+    /// The sites whose pages may use the proxy.
+    pub sites: Sites,
 }
 
 /// A bound socket for client connections.
@@ -154,7 +154,8 @@ impl Settings {
         for Listener { socket, tls } in self.listeners {
             socket.set_nonblocking(true)?;
             let listener = TcpListener::from_std(socket)?;
-            let server_options = ServerOptions { tls, ..ServerOptions::default() };
+            let sites = Arc::new(self.sites.clone());
+            let server_options = ServerOptions { tls, sites, ..ServerOptions::default() };
             let (threads, connection_limit) = (threads.clone(), connection_limit.clone());
             serving.push(tokio::spawn(serve(
                 listener,
@@ -192,7 +193,6 @@ impl Settings {
             is_readonly: self.is_readonly,
             withholds_name: !self.lends_certificate && !self.security.cert.as_os_str().is_empty(),
             failure_wait: self.failure_wait,
-            origins: self.origins.clone(),
             metrics: Metrics::default(),
         })))
     }

@@ -64,8 +64,7 @@ impl Inner {
         if verdict == Verdict::Refuse {
             return empty(StatusCode::NOT_IMPLEMENTED);
         }
-        let allowed = self.allowed_origin(request.headers());
-        let mut response = match path {
+        match path {
             _ if method == Method::OPTIONS => empty(StatusCode::OK),
             "/v2/config/local/proxy" if method == Method::GET => self.config(),
             "/v2/config/local/proxy" => {
@@ -79,24 +78,7 @@ impl Inner {
                 self.metrics.page(),
             ),
             _ => self.forward(request, origin, verdict).await,
-        };
-        if let Some(origin) = allowed {
-            // Replace any CORS headers that the member has set, because browsers reject duplicates.
-            for (name, value) in [
-                (header::ACCESS_CONTROL_ALLOW_METHODS, "POST, GET, OPTIONS, PUT, DELETE"),
-                (header::ACCESS_CONTROL_ALLOW_HEADERS, "accept, content-type, authorization"),
-            ] {
-                response.headers_mut().insert(name, HeaderValue::from_static(value));
-            }
-            response.headers_mut().insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
         }
-        response
-    }
-
-    fn allowed_origin(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        let Some(origins) = &self.origins else { return Some(HeaderValue::from_static("*")) };
-        let origin = headers.get(header::ORIGIN)?;
-        origins.contains(origin.to_str().ok()?).then(|| origin.clone())
     }
 
     /// Returns the page that lists the available endpoints.
@@ -279,6 +261,10 @@ fn prepare(parts: &mut http::request::Parts, client: IpAddr) {
         parts.uri = path.into();
     }
     remove_hop_by_hop(&mut parts.headers);
+    // The proxy's `--cors` has decided. It does not open the console, which checks for itself.
+    if !parts.uri.path().starts_with("/console") {
+        forget_page(&mut parts.headers);
+    }
     const FORWARDED: HeaderName = HeaderName::from_static("x-forwarded-for");
     let before = parts.headers.get_all(&FORWARDED).iter().filter_map(|value| value.to_str().ok());
     let all: Vec<String> = before.map(str::to_owned).chain([client.to_string()]).collect();

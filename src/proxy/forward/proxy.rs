@@ -1,6 +1,5 @@
 //! The proxy's shared state, which decides the member for a request and the failover order.
 
-use std::collections::BTreeSet;
 use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -41,7 +40,6 @@ pub(super) struct Inner {
     /// Whether members have to ignore the name in the proxy's certificate.
     pub(super) withholds_name: bool,
     pub(super) failure_wait: Duration,
-    pub(super) origins: Option<BTreeSet<String>>,
     pub(super) metrics: Metrics,
 }
 

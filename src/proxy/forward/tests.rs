@@ -164,7 +164,7 @@ impl Front {
             dial_timeout: Duration::ZERO,
             write_timeout: Duration::ZERO,
             read_timeout: Duration::ZERO,
-            origins: None,
+            sites: Sites::default(),
         };
         let proxy = settings.proxy(threads.count()).unwrap();
         let address = start(&threads, proxy.clone()).await;

@@ -98,6 +98,7 @@ impl Options {
         let tls = identity.clone().map(|pair| self.clients.server(pair)).transpose()?;
         let server_options = ServerOptions {
             tls: tls.clone(),
+            sites: Arc::default(),
             streams_max: or_default(self.max_concurrent_streams, u32::MAX),
             ping_interval: self.grpc_keepalive_interval,
             ping_timeout: self.grpc_keepalive_timeout,

@@ -17,6 +17,7 @@ use http_body_util::BodyExt;
 use hyper::body::Incoming;
 use quorate_client::frame::HEADER;
 use quorate_net::drain_body::DrainOnDrop;
+use quorate_net::sites::Refusal;
 
 use body::Body;
 use status::{Status, code};
@@ -52,6 +53,15 @@ fn refuse_malformed<B>(request: &Request<B>) -> Option<Response<Body>> {
     let mut response = status.response();
     *response.status_mut() = http_status;
     Some(response)
+}
+
+/// Logs a request of a site that is not allowed, and returns the response.
+fn refuse_site(refusal: &Refusal) -> Response<Body> {
+    refusal.log();
+    let mut response = text(refusal.status(), "text/plain; charset=utf-8", format!("{refusal}\n"));
+    let headers = response.headers_mut();
+    headers.insert(header::X_CONTENT_TYPE_OPTIONS, HeaderValue::from_static("nosniff"));
+    response
 }
 
 /// Builds a response with a text body.

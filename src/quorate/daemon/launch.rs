@@ -129,7 +129,7 @@ pub(super) fn launch(
         }),
         agreement: config.listen.v2.then(|| Arc::new(agreement)),
     };
-    let services = process.sockets.iter().map(|socket| Some(offer.on(socket.port))).collect();
+    let services = process.sockets.iter().map(|socket| Some(offer.on(socket))).collect();
     let listeners =
         |workers| Listeners::new(Arbiter::current(), workers, process.listener_failures.clone());
     let workers = Workers::new(transport_threads(config, &mut arbiters), ports::connections_max()?);

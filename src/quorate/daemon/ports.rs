@@ -5,13 +5,14 @@ use std::sync::Arc;
 
 use axum::Router;
 use quorate_config::{Config, Listen, Origins, Tls, Url};
+use quorate_net::sites::Sites;
 use quorate_server::access::Access;
 use quorate_server::api::gateway::Gateway;
 use quorate_server::api::http::audit::log_denials;
 use quorate_server::api::http::page_source::HttpMember;
-use quorate_server::api::http::pages::{PageSource, client_router, metrics_router};
+use quorate_server::api::http::pages::{client_router, metrics_router};
 use quorate_server::api::http::pprof;
-use quorate_server::api::http::rules::ClientRules;
+use quorate_server::api::http::rules::{ClientRules, guard_peers};
 use quorate_server::api::listener::{self, BoundSocket, ListenerServices, Services};
 use quorate_server::api::v2::{self, discovery};
 use quorate_server::peer::raft_routes::PeerHandler;
@@ -119,6 +120,38 @@ pub(super) struct Socket {
     pub(super) bound: BoundSocket,
     pub(super) security: Security,
     pub(super) options: listener::Options,
+}
+
+impl Socket {
+    /// Returns the sites that may use this socket.
+    pub(super) fn sites(&self, config: &Config) -> Sites {
+        let sites = match self.port {
+            Port::Peer => {
+                let cluster = &config.cluster;
+                let listed = cluster.initial.get(&config.member.name).into_iter().flatten();
+                let urls = cluster.advertise_peer_urls.iter().chain(listed);
+                Sites::new(&[], &[], &urls.map(Url::as_str).collect::<Vec<_>>())
+            }
+            _ => client_sites(config),
+        };
+        match &self.bound {
+            BoundSocket::Tcp(socket) => socket.local_addr().into_iter().fold(sites, Sites::at),
+            BoundSocket::Unix(..) => sites,
+        }
+    }
+}
+
+/// Returns the sites that may use a client port.
+pub(super) fn client_sites(config: &Config) -> Sites {
+    let listen = &config.listen;
+    let origins = match &listen.cors {
+        Origins::Any => vec!["*"],
+        Origins::Only(origins) => origins.iter().map(String::as_str).collect(),
+    };
+    let whitelist: Vec<&str> = listen.host_whitelist.iter().map(String::as_str).collect();
+    let advertised = config.cluster.advertise_client_urls.iter().map(Url::as_str);
+    let advertised: Vec<&str> = advertised.chain([listen.discovery_service.as_str()]).collect();
+    Sites::new(&origins, &whitelist, &advertised)
 }
 
 /// Returns the options that all listeners share.
@@ -309,21 +342,26 @@ pub(super) struct PortServices<'a> {
 }
 
 impl PortServices<'_> {
-    /// Returns the services to offer on `port`.
-    pub(super) fn on(&self, port: Port) -> ListenerServices {
+    /// Returns the services to offer on `socket`.
+    pub(super) fn on(&self, socket: &Socket) -> ListenerServices {
+        let sites = socket.sites(self.config);
         let http = |router: Router| ListenerServices { grpc: None, http: Some(router) };
-        match port {
+        match socket.port {
             Port::Peer => {
                 let router = peer::router(self.access.clone(), self.peer_handler.clone());
-                http(router.merge(self.donor.clone()))
+                http(guard_peers(
+                    router.merge(self.donor.clone()),
+                    sites,
+                    self.access.member.clone(),
+                ))
             }
             Port::Metrics => http(metrics_router(self.subject(), self.access.member.metrics())),
-            Port::ClientHttp => http(self.client_http()),
+            Port::ClientHttp => http(self.client_http(sites)),
             Port::Client => {
                 let shares = self.config.listen.client_http_urls.is_empty();
                 ListenerServices {
                     grpc: Some(self.services.clone()),
-                    http: shares.then(|| self.client_http()),
+                    http: shares.then(|| self.client_http(sites)),
                 }
             }
         }
@@ -335,7 +373,7 @@ impl PortServices<'_> {
 
     /// Builds the client HTTP router: the HTTP endpoints and the JSON gateway behind the CORS and
     /// host checks, and the console, which has its own checks.
-    fn client_http(&self) -> Router {
+    fn client_http(&self, sites: Sites) -> Router {
         let listen = &self.config.listen;
         let mut router = client_router(self.subject(), self.access.member.metrics());
         if self.config.observe.pprof {
@@ -355,20 +393,11 @@ impl PortServices<'_> {
         if self.agreement.is_some() {
             router = router.fallback(v2::elsewhere);
         }
-        let router = client_rules(listen, self.subject()).guard(router);
+        let router = ClientRules::new(sites, self.subject()).guard(router);
         let router = match self.config.console() {
             true => super::console::mount(self.config, self.services.clone(), router),
             false => router,
         };
         log_denials(router, self.access.audit())
     }
-}
-
-/// Returns the CORS and host whitelist rules.
-pub(super) fn client_rules(listen: &Listen, pages: Arc<dyn PageSource>) -> ClientRules {
-    let origins = match &listen.cors {
-        Origins::Any => Vec::new(),
-        Origins::Only(origins) => origins.iter().cloned().collect(),
-    };
-    ClientRules::new(listen.host_whitelist.clone(), origins, pages)
 }

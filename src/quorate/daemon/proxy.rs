@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_config::{Config, Origins, ProxyMode, Tls, Url};
+use quorate_config::{Config, ProxyMode, Tls, Url};
 use quorate_proxy::forward::{Listener, Security, Settings};
 use quorate_server::api::listener::{self, BoundSocket};
 use quorate_server::bootstrap::discover;
@@ -80,10 +80,7 @@ pub(super) async fn serve(
         dial_timeout: Duration::from_millis(config.proxy.dial_timeout_ms),
         write_timeout: Duration::from_millis(config.proxy.write_timeout_ms),
         read_timeout: Duration::from_millis(config.proxy.read_timeout_ms),
-        origins: match &config.listen.cors {
-            Origins::Any => None,
-            Origins::Only(origins) => Some(origins.iter().cloned().collect()),
-        },
+        sites: ports::client_sites(config),
     };
     let served = settings.run(super::notify_ready).await;
     served.map_err(|error| StartError::Refused(error.to_string()))

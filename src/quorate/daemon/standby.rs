@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use actix::Arbiter;
 use quorate_config::Config;
+use quorate_server::api::http::rules::ClientRules;
 use quorate_server::api::listener::{ListenerServices, Workers};
 use quorate_server::api::standby;
 use quorate_telemetry::systemd;
@@ -42,7 +43,7 @@ impl Standby {
                 Port::Peer => continue,
                 Port::Metrics => standby::metrics_router(),
                 Port::Client | Port::ClientHttp => {
-                    let rules = |pages| ports::client_rules(&config.listen, pages);
+                    let rules = |pages| ClientRules::new(socket.sites(config), pages);
                     standby::client_router(rules, hold.clone())
                 }
             };

@@ -17,7 +17,7 @@ fn connect(member: &Member) -> BufReader<TcpStream> {
 
 fn request(method: &str, target: &str, form: &str) -> String {
     format!(
-        "{method} /v2/keys/{target} HTTP/1.1\r\nHost: x\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+        "{method} /v2/keys/{target} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/x-www-form-urlencoded\r\n\
          Content-Length: {}\r\n\r\n{form}",
         form.len()
     )
@@ -56,7 +56,7 @@ fn each_request_sees_the_writes_before_it_on_its_connection() {
                 // Other pages keep their place in the pipeline.
                 connection
                     .get_mut()
-                    .write_all(b"GET /version HTTP/1.1\r\nHost: x\r\n\r\n")
+                    .write_all(b"GET /version HTTP/1.1\r\nHost: localhost\r\n\r\n")
                     .unwrap();
             }
         }

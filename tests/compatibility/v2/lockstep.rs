@@ -170,7 +170,9 @@ struct Pair {
 impl Pair {
     fn start() -> Self {
         let dir = tempfile::tempdir().unwrap();
-        let start = |name: &str, program| Member::start(program, &dir.path().join(name), &[]);
+        // etcd's default.
+        let flags = ["--cors=*"];
+        let start = |name: &str, program| Member::start(program, &dir.path().join(name), &flags);
         let members = [start("etcd", Program::etcd()), start("quorate", Program::Quorate)];
         Pair { _dir: dir, members }
     }

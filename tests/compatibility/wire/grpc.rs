@@ -642,7 +642,7 @@ fn http_1(member: &Member, request: &str) -> (u16, String, String) {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     write!(
         stream,
-        "{request} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
+        "{request} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: 0\r\n\r\n"
     )
     .unwrap();
     let mut text = String::new();

@@ -231,7 +231,7 @@ fn pages_and_the_log_show_no_secret_of_the_command_line() {
 #[test]
 fn browsers_and_hosts_are_let_in_as_configured() {
     let allow = |answer: &Http| answer.headers.get("access-control-allow-origin").cloned();
-    let setup = Setup::new(&[]);
+    let setup = Setup::new(&["--cors=*"]);
     let daemon = setup.start();
     let answer = http(setup.client, "OPTIONS", "/health", &[("Origin", "http://a.example")]);
     assert_eq!((answer.status, answer.body.as_str()), (200, ""));
@@ -249,7 +249,7 @@ fn browsers_and_hosts_are_let_in_as_configured() {
     let daemon = setup.start();
     let from = |origin: &str| http(setup.client, "GET", "/health", &[("Origin", origin)]);
     assert_eq!(allow(&from("http://a.example:80")).as_deref(), Some("http://a.example:80"));
-    assert_eq!(allow(&from("http://b.example:80")), None);
+    assert_eq!(from("http://b.example:80").status, 403);
     for (host, status) in [
         ("good.example", 200),
         ("good.example:2379", 200),

@@ -44,8 +44,7 @@ async fn the_command_answers_only_to_its_secret() {
 
 #[tokio::test]
 async fn other_sites_cannot_call_the_api() {
-    // `--cors` is `*` by default.
-    for (_member, page) in all_ways(&[]).await {
+    for (_member, page) in all_ways(&["--cors=*"]).await {
         let near = format!("http://127.0.0.1:{}", page.port + 1);
         for origin in ["http://other.test", "null", "http://127.0.0.1", &near] {
             let site = page.with("origin", origin).with("sec-fetch-site", "");
@@ -156,13 +155,9 @@ async fn etcds_routes_stay_as_they_are() {
         let api = page.send("POST", "/console/api/session", "{}").await;
         assert_eq!([page.file("").await.status, api.status], [if is_on { 200 } else { 404 }; 2]);
 
-        let site = page.under("other.test");
+        let program = page.under("other.test").with("origin", "");
         for (method, path) in [("GET", "/version"), ("POST", "/v3beta/maintenance/status")] {
-            let reply = site.send(method, path, "{}").await;
-            assert_eq!(
-                (reply.status, reply.headers["access-control-allow-origin"].as_bytes()),
-                (200, &b"*"[..])
-            );
+            assert_eq!(program.send(method, path, "{}").await.status, 200);
         }
     }
 }

@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use launcher::wait_for;
 use quorate_core::types::MemberId;
+use quorate_net::sites::Sites;
 use quorate_proto::etcdserverpb::AlarmType;
 use quorate_server::api::http::pages::{self, PageSource, ReadFuture};
 use quorate_server::api::http::rules::ClientRules;
@@ -279,7 +280,7 @@ fn serve(metrics: &'static Metrics) -> SocketAddr {
     let address = listener.local_addr().expect("a listener has an address");
     listener.set_nonblocking(true).expect("it can be set");
     let member = Arc::new(Healthy);
-    let rules = ClientRules::new(["127.0.0.1".to_owned()], [], member.clone());
+    let rules = ClientRules::new(Sites::new(&[], &["127.0.0.1"], &[]), member.clone());
     let router = rules.guard(pages::client_router(member, metrics));
     std::thread::spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -40,7 +40,7 @@ pub fn send(to: SocketAddr, method: &str, path: &str, body: &str) -> Http {
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
     let length = body.len();
     let head = format!(
-        "{method} {path} HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: {length}\r\n"
+        "{method} {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\nContent-Length: {length}\r\n"
     );
     write!(stream, "{head}\r\n{body}").unwrap();
     let mut answer = String::new();
@@ -104,7 +104,7 @@ async fn each_event_of_a_stream_arrives_at_once() {
     let member = Member::with_flags(kind, &["--enable-v2=true"]).await;
     let front = before(&member, &["--proxy=on"]).await;
     let mut stream = TcpStream::connect(front.address).await.unwrap();
-    let request = "GET /v2/keys/k?wait=true&stream=true HTTP/1.1\r\nHost: x\r\n\r\n";
+    let request = "GET /v2/keys/k?wait=true&stream=true HTTP/1.1\r\nHost: localhost\r\n\r\n";
     stream.write_all(request.as_bytes()).await.unwrap();
     let (mut read, mut buffer) = (String::new(), vec![0; 4096]);
     for value in ["one", "two", "three"] {

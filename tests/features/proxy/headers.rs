@@ -12,7 +12,7 @@ use crate::kit::server::{Kind, Member, TIMEOUT};
 fn has(address: &str, path: &str, headers: &str, names: &[&str]) {
     let mut stream = TcpStream::connect(address.trim_start_matches("http://")).unwrap();
     stream.set_read_timeout(Some(TIMEOUT)).unwrap();
-    let request = format!("GET {path} HTTP/1.1\r\nHost: x\r\n{headers}\r\n");
+    let request = format!("GET {path} HTTP/1.1\r\nHost: localhost\r\n{headers}\r\n");
     stream.write_all(request.as_bytes()).unwrap();
     let lines = BufReader::new(stream).lines().map(Result::unwrap);
     let head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
@@ -49,8 +49,8 @@ async fn all_ports_spell_headers_as_etcd() {
 
 #[tokio::test]
 async fn the_v2_api_spells_headers_as_etcd() {
-    let member = Member::with_flags(Kind::Memory, &["--enable-v2"]).await;
-    let front = forward::before(&member, &["--proxy=on"]).await;
+    let member = Member::with_flags(Kind::Memory, &["--enable-v2", "--cors=*"]).await;
+    let front = forward::before(&member, &["--proxy=on", "--cors=*"]).await;
     let names = [
         "X-Etcd-Cluster-Id",
         "X-Etcd-Index",

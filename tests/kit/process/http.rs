@@ -26,6 +26,17 @@ pub fn try_http(
     path: &str,
     headers: &[(&str, &str)],
 ) -> std::io::Result<Http> {
+    http_with(to, method, path, headers, "")
+}
+
+/// Like [`try_http`], but with a body.
+pub fn http_with(
+    to: SocketAddr,
+    method: &str,
+    path: &str,
+    headers: &[(&str, &str)],
+    body: &str,
+) -> std::io::Result<Http> {
     let mut stream = TcpStream::connect(to)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let mut head = format!("{method} {path} HTTP/1.1\r\nConnection: close\r\n");
@@ -35,7 +46,10 @@ pub fn try_http(
     for (name, value) in headers {
         head += &format!("{name}: {value}\r\n");
     }
-    write!(stream, "{head}\r\n")?;
+    if !body.is_empty() {
+        head += &format!("Content-Length: {}\r\n", body.len());
+    }
+    stream.write_all(format!("{head}\r\n{body}").as_bytes())?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;
     let answer = String::from_utf8(answer).map_err(std::io::Error::other)?;

@@ -13,7 +13,7 @@ pub use binary::{binary, is_given, use_debug_build};
 pub use client::{Client, revision};
 pub use daemon::Daemon;
 pub use files::{copy_dir, files, snapshot_files};
-pub use http::{Http, http, try_http};
+pub use http::{Http, http, http_with, try_http};
 pub use launcher::{TIMEOUT, wait_for};
 pub use setup::{Setup, heed_signals, limit_file_bytes, may_run_as};
 

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use http::{HeaderValue, Method, Request, Response, Version, header};
@@ -12,13 +13,14 @@ use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use quorate_net::connection_guard::{Guard, Rules};
 use quorate_net::http2_limits;
+use quorate_net::sites::{Admitted, Refusal, Sites};
 use quorate_net::tls::Handshakes;
 use quorate_net::write_coalescing::coalesce_writes;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::body::Body;
-use super::{deadline, is_grpc, refuse_malformed};
+use super::{deadline, is_grpc, refuse_malformed, refuse_site};
 use crate::connection_limit::ConnectionLimit;
 use crate::sockets;
 use crate::threads::Threads;
@@ -53,6 +55,7 @@ pub(crate) trait Service: Clone + Send + Sync + 'static {
 #[derive(Clone)]
 pub(crate) struct ServerOptions {
     pub(crate) tls: Option<quorate_net::tls::Server>,
+    pub(crate) sites: Arc<Sites>,
     pub(crate) streams_max: u32,
     /// The idle time after which a client is pinged. Zero disables pings.
     pub(crate) ping_interval: Duration,
@@ -64,6 +67,7 @@ impl Default for ServerOptions {
     fn default() -> Self {
         ServerOptions {
             tls: None,
+            sites: Arc::default(),
             streams_max: u32::MAX,
             ping_interval: Duration::from_secs(2 * 3600),
             ping_timeout: Duration::from_secs(20),
@@ -83,10 +87,13 @@ impl ServerOptions {
 pub(crate) async fn serve(
     listener: TcpListener,
     threads: Threads,
-    server_options: ServerOptions,
+    mut server_options: ServerOptions,
     connection_limit: ConnectionLimit,
     service: impl Service,
 ) -> Infallible {
+    if let Ok(address) = listener.local_addr() {
+        server_options.sites = Arc::new(Sites::clone(&server_options.sites).at(address));
+    }
     let handshakes = Handshakes::default();
     loop {
         let client = sockets::accept(&listener).await;
@@ -171,7 +178,11 @@ async fn serve_connection(
         .auto_date_header(false);
     let (stream, flush_handle) = coalesce_writes(stream);
     let stream = TokioIo::new(Guard::new(stream, &RULES));
-    let service = service_fn(move |request| handle(service.clone(), request, origin));
+    let (sites, is_tls) = (server_options.sites.clone(), server_options.tls.is_some());
+    let service = service_fn(move |request: Request<Incoming>| {
+        let page = (!is_grpc(&request)).then(|| sites.admit(&request, is_tls));
+        handle(service.clone(), request, origin, page)
+    });
     // Without `dyn`, rustc cannot prove that the future of `sending` is `Send`.
     let connection: Pin<Box<dyn Future<Output = _> + Send>> =
         Box::pin(builder.serve_connection(stream, service));
@@ -180,23 +191,32 @@ async fn serve_connection(
     }
 }
 
-/// The entry point for every request to a proxy.
+/// The entry point for every request to a proxy. `page` is the decision on a request that is no gRPC
+/// call.
 async fn handle(
     service: impl Service,
     request: Request<Incoming>,
     origin: Origin,
+    page: Option<Result<Admitted, Refusal>>,
 ) -> Result<Response<Body>, Infallible> {
     let waits = request.headers().contains_key(header::EXPECT);
     let request = request.map(|body| RequestBody::new(body, waits));
-    if is_grpc(&request) {
+    let Some(page) = page else {
         if let Some(refusal) = refuse_malformed(&request) {
             return Ok(refusal);
         }
         let deadline = deadline::of(request.headers());
         return Ok(deadline::enforce(deadline, pin!(service.answer(request, origin))).await);
-    }
+    };
     let (version, is_head) = (request.version(), request.method() == Method::HEAD);
-    let mut response = service.answer(request, origin).await;
+    let mut response = match page {
+        Ok(admitted) => {
+            let mut response = service.answer(request, origin).await;
+            admitted.mark(response.headers_mut());
+            response
+        }
+        Err(refusal) => refuse_site(&refusal),
+    };
     if version == Version::HTTP_2 {
         complete_page(&mut response, is_head);
     }

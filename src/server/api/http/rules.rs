@@ -1,7 +1,6 @@
 //! Middleware for every HTTP request on a client port, ahead of the pages and the JSON gateway: the
-//! host whitelist, CORS and path rewriting. gRPC requests bypass it.
+//! check of [`Sites`], and path rewriting. gRPC requests bypass it. The peer port has the check too.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,39 +9,27 @@ use axum::body::Body;
 use axum::extract::{Request, State};
 use axum::middleware::{self, Next};
 use axum::response::Response;
-use http::header::{
-    ACCESS_CONTROL_ALLOW_HEADERS, ACCESS_CONTROL_ALLOW_METHODS, ACCESS_CONTROL_ALLOW_ORIGIN, HOST,
-    ORIGIN,
-};
-use http::{HeaderMap, HeaderValue, Method, StatusCode, Uri};
+use http::{Method, StatusCode, Uri};
 use http_body_util::BodyExt;
+use quorate_config::Url;
+use quorate_net::sites::{Refusal, Sites};
 
 use super::audit::Denial;
 use super::pages::PageSource;
 use super::response::text_error;
 use crate::auth::identity::ClientCert;
+use crate::member::Member;
 use crate::socket::OverTls;
 
 /// The rules of a client port.
 pub struct ClientRules {
-    hosts: BTreeSet<String>,
-    origins: BTreeSet<String>,
+    sites: Sites,
     member: Arc<dyn PageSource>,
 }
 
 impl ClientRules {
-    /// Creates the rules from the settings `host-whitelist` (`hosts`) and `cors` (`origins`). An
-    /// empty set, or a set with `*`, allows all. Requests that came [`OverTls`] may name any host.
-    pub fn new(
-        hosts: impl IntoIterator<Item = String>,
-        origins: impl IntoIterator<Item = String>,
-        member: Arc<dyn PageSource>,
-    ) -> Self {
-        ClientRules {
-            hosts: hosts.into_iter().collect(),
-            origins: origins.into_iter().collect(),
-            member,
-        }
+    pub fn new(sites: Sites, member: Arc<dyn PageSource>) -> Self {
+        ClientRules { sites, member }
     }
 
     /// Wraps `router`, which then gets only requests that pass the rules. Paths below `/v3beta/`
@@ -54,37 +41,53 @@ impl ClientRules {
             .fallback_service(router)
             .layer(middleware::from_fn_with_state(Arc::new(self), pass))
     }
+}
 
-    fn host_allowed(&self, request: &Request, host: &str) -> bool {
-        request.extensions().get::<OverTls>().is_some() || allows(&self.hosts, host)
-    }
+/// Wraps the router of a peer port, whose streams carry every change. Peers dial the URLs that the
+/// cluster has stored, so their names count beside the configured ones in `sites`.
+pub fn guard_peers(router: Router, sites: Sites, member: Arc<Member>) -> Router {
+    router.layer(middleware::from_fn_with_state(Arc::new((sites, member)), pass_peer))
+}
 
-    /// Returns the `Access-Control-Allow-Origin` value for the response, or `None` if the origin is
-    /// not allowed.
-    fn origin_allowed(&self, headers: &HeaderMap) -> Option<HeaderValue> {
-        if allows(&self.origins, "*") {
-            return Some(HeaderValue::from_static("*"));
+async fn pass_peer(
+    State(rules): State<Arc<(Sites, Arc<Member>)>>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let (sites, member) = &*rules;
+    let is_stored = |name: &str| {
+        let now = member.now();
+        let urls = now.members.get(member.id()).into_iter().flat_map(|own| &own.peer_urls);
+        urls.filter_map(|url| Url::parse(url).ok())
+            .any(|url| url.host_name().eq_ignore_ascii_case(name))
+    };
+    match sites.admit(&request, is_tls(&request)) {
+        Ok(_) => next.run(request).await,
+        Err(Refusal::Host(name)) if is_stored(&name) => next.run(request).await,
+        Err(refusal) => {
+            let text = "the peer port answers only members that dial a peer URL of this member";
+            tracing::warn!(host = ?request.headers().get(http::header::HOST), "{text}");
+            text_error(refusal.status(), text)
         }
-        let origin = headers.get(ORIGIN)?;
-        self.origins.contains(origin.to_str().ok()?).then(|| origin.clone())
     }
 }
 
-fn allows(set: &BTreeSet<String>, value: &str) -> bool {
-    set.is_empty() || set.contains("*") || set.contains(value)
+fn is_tls(request: &Request) -> bool {
+    request.extensions().get::<OverTls>().is_some()
 }
 
 async fn pass(State(rules): State<Arc<ClientRules>>, mut request: Request, next: Next) -> Response {
     if let Some(uri) = renamed(request.uri()) {
         *request.uri_mut() = uri;
     }
-    let host = host_of(&request);
-    if !rules.host_allowed(&request, &host) {
-        tracing::warn!(host, "rejecting HTTP request from host that is not on the whitelist");
-        hear_out(request.into_body()).await;
-        let response = text_error(StatusCode::MISDIRECTED_REQUEST, &misdirected(&host));
-        return denied(response, "the host is not in --host-whitelist");
-    }
+    let admitted = match rules.sites.admit(&request, is_tls(&request)) {
+        Ok(admitted) => admitted,
+        Err(refusal) => {
+            refusal.log();
+            hear_out(request.into_body()).await;
+            return denied(text_error(refusal.status(), &refusal.to_string()), refusal.reason());
+        }
+    };
     if request.uri().path().starts_with("/v3/")
         && request.extensions().get::<ClientCert>().is_some_and(|c| c.common_name.is_some())
         && rules.member.auth_enabled()
@@ -96,24 +99,12 @@ async fn pass(State(rules): State<Arc<ClientRules>>, mut request: Request, next:
         );
         return denied(response, "the JSON gateway takes no certificate with a Common Name");
     }
-    let origin = rules.origin_allowed(request.headers());
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(Body::empty())
     } else {
         next.run(request).await
     };
-    if let Some(origin) = origin {
-        let headers = response.headers_mut();
-        headers.insert(
-            ACCESS_CONTROL_ALLOW_METHODS,
-            HeaderValue::from_static("POST, GET, OPTIONS, PUT, DELETE"),
-        );
-        headers.insert(ACCESS_CONTROL_ALLOW_ORIGIN, origin);
-        headers.insert(
-            ACCESS_CONTROL_ALLOW_HEADERS,
-            HeaderValue::from_static("accept, content-type, authorization"),
-        );
-    }
+    admitted.mark(response.headers_mut());
     response
 }
 
@@ -151,34 +142,6 @@ fn renamed(uri: &Uri) -> Option<Uri> {
     Uri::from_parts(parts).ok()
 }
 
-/// Returns the request's host without its port, or an empty string if it names none.
-fn host_of(request: &Request) -> String {
-    let named = match request.uri().authority() {
-        Some(authority) => authority.as_str(),
-        None => match request.headers().get(HOST) {
-            Some(host) => host.to_str().unwrap_or_default(),
-            None => "",
-        },
-    };
-    // As in Go, an IPv6 address loses its brackets only if a port follows.
-    match named.rsplit_once(':') {
-        Some((host, _)) if host.starts_with('[') && host.ends_with(']') => {
-            host[1..host.len() - 1].to_owned()
-        }
-        Some((host, _)) if !host.contains([':', '[', ']']) => host.to_owned(),
-        _ => named.to_owned(),
-    }
-}
-
-fn misdirected(host: &str) -> String {
-    format!(
-        "\nThe Host header of this request, \"{host}\", is not one that this server answers to.\n\n\
-         Over TLS every host is accepted. Without TLS, add the name that you use to the whitelist,\n\
-         e.g. --host-whitelist \"{host}\".\n\n\
-         The check protects against DNS rebinding (CVE-2018-5702).\n"
-    )
-}
-
 #[cfg(test)]
 mod tests {
     use axum::routing::any;
@@ -190,10 +153,9 @@ mod tests {
 
     fn guarded(hosts: &[&str], origins: &[&str], auth: bool) -> Router {
         let member: Arc<dyn PageSource> = Arc::new(Fake { auth, ..Fake::default() });
-        let owned = |set: &[&str]| set.iter().map(|s| (*s).to_owned()).collect::<Vec<_>>();
         let echo = any(|uri: Uri| async move { uri.to_string() });
         let router = client_router(member.clone(), leaked()).route("/v3/{*rest}", echo);
-        ClientRules::new(owned(hosts), owned(origins), member).guard(router)
+        ClientRules::new(Sites::new(origins, hosts, &[]), member).guard(router)
     }
 
     #[tokio::test]
@@ -202,9 +164,9 @@ mod tests {
             (&["a.example", "::1"][..], "a.example", true, 200),
             (&["a.example", "::1"], "a.example:2379", true, 200),
             (&["a.example", "::1"], "[::1]:2379", true, 200),
-            (&["a.example", "::1"], "[::1]", true, 421),
+            (&["a.example", "::1"], "[::1]", true, 200),
             (&["a.example", "::1"], "evil.example", true, 421),
-            (&["a.example", "::1"], "A.example", true, 421),
+            (&["a.example", "::1"], "A.example", true, 200),
             (&["a.example", "::1"], "evil.example", false, 200),
             (&["*"], "evil.example", true, 200),
             (&[], "evil.example", true, 200),
@@ -233,10 +195,9 @@ mod tests {
     #[tokio::test]
     async fn origins_allowed_are_told_so() {
         let cases = [
-            (&[][..], None, Some("*")),
+            (&[][..], None, None),
             (&["*"], Some("http://b"), Some("*")),
             (&["http://a", "http://b"], Some("http://b"), Some("http://b")),
-            (&["http://a"], Some("http://b"), None),
             (&["http://a"], None, None),
         ];
         for (origins, origin, allowed) in cases {
@@ -258,6 +219,20 @@ mod tests {
                     headers,
                     is_allowed.then(|| "accept, content-type, authorization".into())
                 );
+            }
+        }
+    }
+
+    #[tokio::test]
+    async fn other_origins_reach_no_route() {
+        for origins in [&[][..], &["http://a"]] {
+            for method in ["POST", "OPTIONS"] {
+                let request = Request::builder().method(method).uri("/v3beta/kv/put");
+                let request = request.header("origin", "http://b");
+                let answer = send(guarded(&[], origins, false), request).await;
+                assert_eq!(answer.status, 403);
+                assert_eq!(answer.header("access-control-allow-origin"), None);
+                assert!(answer.text().contains("http://b") && answer.text().contains("--cors"));
             }
         }
     }
