@@ -1,4 +1,4 @@
-//! Keeps members from taking the proxy's certificate for the identity of its clients.
+//! Keeps members from taking the proxy's certificate, or their own, for the identity of its clients.
 //!
 //! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot
 //! refuse such a certificate as the gRPC proxy does, because v2 clients of etcd's proxy rely on it.
@@ -14,6 +14,16 @@ use quorate_net::tls::common_name_in;
 pub(super) fn withhold_name(headers: &mut HeaderMap) {
     const RELAYED: HeaderName = HeaderName::from_static("grpcgateway-accept");
     headers.insert(RELAYED, HeaderValue::from_static("application/grpc"));
+}
+
+/// Marks a JSON call as one, for the gRPC server behind etcd's gateway. The gateway dials that
+/// server with the member's certificate, whose user the call gets unless it has this mark. etcd sets
+/// the mark only from an `Accept` header in ASCII, which a client can leave out.
+///
+/// etcd's WebSockets drop all such headers, so the proxy must pass on no upgrade.
+pub(super) fn withhold_members_name(headers: &mut HeaderMap) {
+    const RELAYED: HeaderName = HeaderName::from_static("grpc-metadata-grpcgateway-accept");
+    headers.insert(RELAYED, HeaderValue::from_static("*/*"));
 }
 
 /// Tells the operator which clients act as the user that `cert` names.

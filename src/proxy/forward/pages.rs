@@ -9,8 +9,10 @@ use http::{Method, Request, Response, StatusCode, Version};
 use http_body_util::BodyExt;
 use hyper::body::Body as _;
 use quorate_client::is_unread;
+use quorate_net::sites::forget_page;
 use serde::Deserialize;
 
+use super::identity;
 use super::metrics::DropReason;
 use super::proxy::{BODY_MAX, Inner};
 use super::read_only::{self, Verdict};
@@ -261,6 +263,7 @@ fn prepare(parts: &mut http::request::Parts, client: IpAddr) {
         parts.uri = path.into();
     }
     remove_hop_by_hop(&mut parts.headers);
+    identity::withhold_members_name(&mut parts.headers);
     // The proxy's `--cors` has decided. It does not open the console, which checks for itself.
     if !parts.uri.path().starts_with("/console") {
         forget_page(&mut parts.headers);

@@ -1,4 +1,5 @@
-//! Tests `--proxy` with a certificate that names the user root, in front of Quorate and of etcd.
+//! Tests `--proxy` in front of Quorate and of etcd, where its certificate or theirs names the user
+//! root.
 
 use pki::Leaf;
 use quorate_proto::etcdserverpb as pb;
@@ -11,8 +12,9 @@ use crate::features::proxy::Front;
 use crate::features::proxy::forward::{proxy, send};
 use crate::features::tls::etcdctl::serve;
 use crate::kit::deck::Deck;
-use crate::kit::login::{CHEAP, Session};
-use crate::kit::process::http;
+use crate::kit::login::{CHEAP, Session, login, password};
+use crate::kit::peers;
+use crate::kit::process::{Setup, binary, http, http_with};
 use crate::kit::rig::cluster::Cluster;
 use crate::kit::rig::program::Program;
 use crate::kit::rig::run;
@@ -67,6 +69,60 @@ fn grpc_clients_get_the_rights_of_its_certificate_only_by_a_flag() {
             assert_eq!(read, Ok(Some("s".to_owned())), "{program:?}");
         }
     });
+}
+
+/// etcd's gateway calls its own gRPC server with the member's certificate.
+#[test]
+fn json_clients_never_get_the_rights_of_the_members_certificate() {
+    let followed = peers::followed().map(|folder| folder.join("etcd"));
+    let old = needs::Need::Etcd34.is_met().then(|| "etcd".into());
+    for program in [Some(binary().into()), followed, old].into_iter().flatten() {
+        let mut deck = Deck::new();
+        deck.member = deck.write(&deck.signer.issue(&Leaf::named("root")), "root");
+        let mut setup = Setup { client_scheme: "https", ..Setup::of(&program, &CHEAP) };
+        setup.args.extend(deck.client_args());
+        let _member = setup.start();
+        run(async {
+            let direct = api(setup.client.port(), deck.connector());
+            Session::nobody(direct.clone()).put("s", "secret").await.unwrap();
+            enable(direct).await;
+            let nameless = deck.write(
+                &deck.signer.issue(&Leaf { common_name: None, ..Leaf::default() }),
+                "nameless",
+            );
+            let mut flags = deck.peer_args(&nameless);
+            let dir = deck.path().join("proxy");
+            flags.push("--proxy=on".to_owned());
+            let flags = Vec::from_iter(flags.iter().map(String::as_str));
+            let front = proxy(&dir, &format!("m={}", setup.peer_url()), &flags).await;
+            let read = |method, headers: &[(&str, &str)]| {
+                let key = r#"{"key":"cw=="}"#;
+                http_with(front.address, method, "/v3/kv/range", headers, key).unwrap()
+            };
+            for headers in [
+                &[][..],
+                &[("Accept", "")],
+                &[("Accept", "é")],
+                &[("Accept", "*/*"), ("Connection", "Accept, Grpc-Metadata-Grpcgateway-Accept")],
+                &[("Grpc-Metadata-Grpcgateway-Accept", "é")],
+            ] {
+                let answer = read("POST", headers);
+                assert!(answer.body.contains("user name is empty"), "{program:?}: {answer:?}");
+            }
+            let socket = [
+                ("Connection", "Upgrade"),
+                ("Upgrade", "websocket"),
+                ("Sec-WebSocket-Version", "13"),
+                ("Sec-WebSocket-Key", "AAAAAAAAAAAAAAAAAAAAAA=="),
+            ];
+            let answer = read("GET", &socket);
+            assert!(matches!(answer.status, 405 | 501), "{program:?}: {answer:?}");
+
+            let token = login(&front.api(), "root", &password("root")).await.unwrap();
+            let answer = read("POST", &[("Authorization", &token)]);
+            assert!(answer.body.contains("c2VjcmV0"), "{program:?}: {answer:?}");
+        });
+    }
 }
 
 /// etcd 3.4's proxy does the same, and applications rely on it.
