@@ -14,8 +14,7 @@ initial-advertise-peer-urls: https://10.0.0.1:2380
 initial-cluster: m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380
 initial-cluster-token: secure-cluster
 
-# Programs on this machine may connect without TLS.
-listen-client-urls: https://10.0.0.1:2379,http://127.0.0.1:2379
+listen-client-urls: https://10.0.0.1:2379
 advertise-client-urls: https://10.0.0.1:2379
 
 client-transport-security:

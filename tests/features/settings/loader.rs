@@ -1106,7 +1106,11 @@ fn the_samples_hold() {
         if path.ends_with("limits") {
             continue;
         }
-        let (_, notices) = served(load(&["--config-file", path.to_str().unwrap()], &[]));
+        let (config, notices) = served(load(&["--config-file", path.to_str().unwrap()], &[]));
+        assert!(!config.listen.cors.allows("https://site.example"), "{}", path.display());
+        let is_open = |url: &quorate_config::Url| !url.scheme().is_tls();
+        let bypasses = config.listen.client_urls.iter().any(is_open);
+        assert!(!(config.client_tls.client_cert_auth && bypasses), "{}", path.display());
         let unknown = notices.iter().find(|n| matches!(n, Notice::KeyUnknown { .. }));
         assert_eq!(unknown, None, "{}", path.display());
         names.push(path.file_name().unwrap().to_str().unwrap().to_owned());
