@@ -322,7 +322,8 @@ fn a_restore_warns_of_old_ids_and_old_revisions() {
     assert!(first.ends_with("--bump-revision 1000000000 --mark-compacted\n"), "{first}");
     assert!(!first.contains(warning), "{first}");
     let same = said(&at("old"), "same", &[own, two, "--bump-revision=9", "--mark-compacted"]);
-    assert!(same.contains(warning) && !same.contains("--bump-revision"), "{same}");
+    assert!(same.contains(warning) && same.contains("revision is raised by 9,"), "{same}");
+    assert!(!same.contains("can miss changes"), "{same}");
     assert!(
         !said(&at("old"), "token", &[own, two, "--initial-cluster-token=new"]).contains(warning)
     );
