@@ -75,6 +75,18 @@ pub struct Report {
     pub disputed: Parts,
     /// The parts in which a majority has not confirmed all of this member's data.
     pub unconfirmed: Parts,
+    /// The members whose digests were compared with this member's in all parts so far, and whether
+    /// they were equal. `None` before the first part.
+    compared: Option<BTreeMap<MemberId, bool>>,
+}
+
+/// What a member in [doubt](crate::apply::Doubt) does after a comparison with its peers.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Standing {
+    Serves,
+    /// It takes the data of the majority.
+    IsOutvoted,
+    Waits,
 }
 
 /// The votes on one part.
@@ -93,6 +105,7 @@ impl Report {
             outvoted: BTreeMap::new(),
             disputed: Parts::new(),
             unconfirmed: Parts::new(),
+            compared: None,
         }
     }
 
@@ -116,6 +129,12 @@ impl Report {
     /// difference counts only if it shows in both.
     pub fn count(&mut self, parts: &[Part], first: &Votes, second: Option<&Votes>) {
         for &part in parts {
+            let digest = |id: &MemberId| first.get(id)?.get(&part);
+            let all = || first.keys().map(|id| (*id, true)).collect();
+            self.compared.get_or_insert_with(all).retain(|id, is_equal| {
+                *is_equal &= digest(id) == digest(&self.local);
+                digest(id).and(digest(&self.local)).is_some()
+            });
             let first = self.tally(part, first);
             if !first.majority.contains(&self.local) {
                 self.unconfirmed.insert(part);
@@ -129,6 +148,33 @@ impl Report {
             for id in blamed {
                 self.outvoted.entry(id).or_default().insert(part);
             }
+        }
+    }
+
+    /// Records that some of the keys were compared with nobody.
+    pub fn skip_keys(&mut self) {
+        self.unconfirmed.insert(Part::Keys);
+        self.compared = Some(BTreeMap::new());
+    }
+
+    /// Judges this member's guess at the rules of an etcd that has left. `peers` are all other
+    /// members that have ever run, and `serving` those of them that have answered without a doubt.
+    ///
+    /// Clients have seen the data of a member that serves, so members in doubt never outvote it.
+    /// They settle the matter among themselves only once every peer has shown its own doubt.
+    pub fn standing(&self, peers: &[MemberId], serving: &[MemberId]) -> Standing {
+        let is_equal = |id: &MemberId| self.compared.as_ref()?.get(id).copied();
+        let outvotes = |id: &MemberId| is_equal(id).is_some() && !self.outvoted.contains_key(id);
+        if serving.iter().any(|id| is_equal(id) == Some(true)) {
+            Standing::Serves
+        } else if self.outvoted.contains_key(&self.local) && serving.iter().any(outvotes) {
+            Standing::IsOutvoted
+        } else if !serving.is_empty() || peers.iter().any(|id| is_equal(id).is_none()) {
+            Standing::Waits
+        } else if self.unconfirmed.is_empty() || peers.iter().all(|id| is_equal(id) == Some(true)) {
+            Standing::Serves
+        } else {
+            Standing::Waits
         }
     }
 

@@ -49,6 +49,41 @@ fn only_a_repeated_majority_of_voters_blames() {
     }
 }
 
+/// A capital letter is the digest of a member that serves. The others are in doubt.
+#[test]
+fn a_guess_stands_only_if_no_peer_can_know_better() {
+    use Standing::{IsOutvoted, Serves, Waits};
+    for (voters, digests, wanted) in [
+        (1, "a", Serves),
+        (3, "aA-", Serves),
+        (3, "aAB", Serves),
+        (3, "aaa", Serves),
+        (2, "aa", Serves),
+        (3, "aab", Serves),
+        (3, "aBB", IsOutvoted),
+        (3, "abB", IsOutvoted),
+        (3, "a--", Waits),
+        (3, "aa-", Waits),
+        (3, "aB-", Waits),
+        (3, "aaB", Waits),
+        (3, "abb", Waits),
+        (3, "abc", Waits),
+        (2, "aB", Waits),
+        (1, "a-", Waits),
+        (3, "abbC", Waits),
+    ] {
+        let peers = (2..).map(MemberId).zip(digests.bytes().skip(1));
+        let serving = Vec::from_iter(peers.clone().filter(|it| it.1.is_ascii_uppercase()));
+        let [peers, serving] =
+            [peers.collect(), serving].map(|all: Vec<_>| Vec::from_iter(all.iter().map(|it| it.0)));
+        let lower = digests.to_lowercase();
+        let mut report = report(voters, &lower, &lower);
+        assert_eq!(report.standing(&peers, &serving), wanted, "{digests}");
+        report.skip_keys();
+        assert_eq!(report.standing(&peers, &serving) == Waits, !peers.is_empty(), "{digests}");
+    }
+}
+
 #[test]
 fn a_member_stays_diverged_until_a_majority_agrees_with_it() {
     let (none, keys) = (Parts::new(), Parts::from([Part::Keys]));

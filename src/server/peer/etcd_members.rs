@@ -1,18 +1,17 @@
-//! Keeps the applier's list of older etcds up to date, and ends a [`Doubt`] by comparing with one.
+//! Keeps the applier's list of older etcds up to date, and ends a doubt by comparing with one.
 //!
 //! A member in doubt serves no keys. It resumes when an etcd has the same history. Once no etcd is
-//! left, it compares with its peers instead. If their majority contradicts its guess, it takes
-//! their data by a repair, and otherwise it serves.
+//! left, it compares with its peers instead, and `Report::standing` decides.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
 use quorate_config::Url;
-use quorate_core::apply::Doubt;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::Version;
-use quorate_core::compare::names;
+use quorate_core::compare::{Standing, names};
+use quorate_core::integrity::MemberHash;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::MemberId;
 use tokio::time::{Instant, sleep, timeout};
@@ -61,12 +60,10 @@ pub async fn run(member: Arc<Member>, dialer: Dialer, applier: Addr<Applier>, ex
             let now = member.published();
             now.etcds.is_settled() && now.etcds.releases(&now.members).next().is_none()
         };
-        let is_over = match is_alone {
-            true => stands_among_peers(&member, &dialer, &exit).await,
-            false => {
-                !doubt.of_users && agrees_with_an_etcd(&member, &dialer.within(HASH_TIMEOUT)).await
-            }
-        };
+        let mut serving = Vec::from_iter(etcds(&member).into_iter().map(|(id, ..)| id));
+        let is_over = !doubt.of_users
+            && agrees_with_an_etcd(&member, &dialer.within(HASH_TIMEOUT)).await
+            || is_alone && stands_among_peers(&member, &dialer, &exit, &mut serving).await;
         if is_over {
             applier.send(EtcdNews::Compared(doubt)).await.ok();
             continue;
@@ -74,36 +71,43 @@ pub async fn run(member: Arc<Member>, dialer: Dialer, applier: Addr<Applier>, ex
         let took = started.elapsed();
         if Instant::now() >= *lasting.get_or_insert(started + LAG_OF_3_4 * 5) {
             lasting = Some(Instant::now() + WARNING_INTERVAL);
-            warn(doubt);
-            hand_over(&member).await;
+            warn(doubt.index, doubt.of_users && !is_alone);
+            hand_over(&member, &serving).await;
         }
         sleep(POLL.max(took * PAUSE_FACTOR)).await;
     }
 }
 
-/// Whether this member may serve, with no etcd known. If it is outvoted, this begins its repair.
-async fn stands_among_peers(member: &Arc<Member>, dialer: &Dialer, exit: &Exit) -> bool {
-    let report = compare::compare(member, dialer, true).await;
-    if let Some(parts) = report.outvoted.get(&member.id()) {
+/// Whether this member may serve, with no older etcd left. If it is outvoted, this begins its
+/// repair. The peers that have no doubt are left in `serving`.
+async fn stands_among_peers(
+    member: &Arc<Member>,
+    dialer: &Dialer,
+    exit: &Exit,
+    serving: &mut Vec<MemberId>,
+) -> bool {
+    let report;
+    (report, *serving) = compare::compare(member, dialer, true).await;
+    let members = member.published().members.clone();
+    let have_run = members.members().filter(|it| !it.name.is_empty() && it.id != member.id().0);
+    let standing = report.standing(&Vec::from_iter(have_run.map(|it| MemberId(it.id))), serving);
+    if standing == Standing::IsOutvoted {
         let cause = format!(
             "this member had to guess the rules of an etcd, and now differs from the majority in: {}",
-            names(parts)
+            names(&report.outvoted[&member.id()])
         );
         exit.damaged(Finding::new(DamageKind::Diverged, cause));
-        return false;
     }
-    // A member that has not connected may be an etcd, and may know better.
-    let (now, peers) = (member.published(), member.shared().reachable.releases());
-    let is_known = |id| id == member.id() || peers.contains_key(&id);
-    report.unconfirmed.is_empty() || now.members.members().all(|it| is_known(MemberId(it.id)))
+    standing == Standing::Serves
 }
 
+/// The members that run etcd, with their releases and peer URLs.
 fn etcds(member: &Member) -> Vec<(MemberId, Version, Vec<Url>)> {
-    let now = member.published();
-    let runs = |(id, _): &(MemberId, Version)| member.shared().reachable.runs_etcd(*id);
-    let with_urls =
-        |(id, release)| Some((id, release, cluster_info::peer_urls(now.members.get(id)?)));
-    now.etcds.releases(&now.members).filter(runs).filter_map(with_urls).collect()
+    let (now, peers) = (member.published(), member.shared().reachable.releases());
+    let with_urls = |(id, release): (&MemberId, &Option<Version>)| {
+        Some((*id, (*release)?, cluster_info::peer_urls(now.members.get(*id)?)))
+    };
+    peers.iter().filter_map(with_urls).collect()
 }
 
 /// Whether an etcd has the same history as this member, beyond all that is committed by now.
@@ -133,11 +137,8 @@ async fn agrees(
     }
     // The newest revision of etcd shows a write that this member has refused, and its hash any
     // other difference up to there.
-    let mut theirs = None;
-    for url in urls {
-        theirs = theirs.or(hashkv::ask(dialer, url, member.cluster_id(), 0).await.ok());
-    }
-    let newest = theirs?.newest;
+    let MemberHash { newest, hash: theirs } =
+        hashkv::ask_any(dialer, urls, member.cluster_id(), 0).await?;
     member.read_index().await.ok()?;
     let now = member.now();
     if !(least..=now.store.revision()).contains(&newest) {
@@ -152,35 +153,30 @@ async fn agrees(
     drop(now);
     let hashing = member.clone();
     let (own, _) = blocking(move || hashing.hash_kv(newest)).await.ok()?.ok()?;
-    for url in urls {
-        if let Ok(theirs) = hashkv::ask(dialer, url, member.cluster_id(), newest).await {
-            return (theirs.hash.compact_revision == own.compact_revision)
-                .then_some(theirs.hash.hash == own.hash);
-        }
-    }
-    None
+    // etcd before 3.6 does not name the revision of its hash, which may be older than its header's.
+    let theirs = match theirs.revision == newest {
+        true => theirs,
+        false => hashkv::ask_any(dialer, urls, member.cluster_id(), newest).await?.hash,
+    };
+    (theirs.compact_revision == own.compact_revision).then_some(theirs.hash == own.hash)
 }
 
-fn warn(doubt: Doubt) {
-    let first = match doubt.of_users {
+fn warn(index: u64, needs_write: bool) {
+    let first = match needs_write {
         true => "write any key through an etcd member, as a user if authentication is on",
-        false => "start the members that are down",
+        false => "start the members that are down, and remove those that have lost their data",
     };
     let remedy =
         format!("{first}; if this line then recurs, replace this member with an empty one");
-    tracing::error!(
-        index = doubt.index,
-        remedy,
-        "this member serves no keys, because it may differ from etcd"
-    );
+    tracing::error!(index, remedy, "this member serves no keys, because it may differ from etcd");
 }
 
-/// Lets an etcd lead, because this member sends no snapshot.
-async fn hand_over(member: &Member) {
+/// Lets one of the `serving` members lead, because this member sends no snapshot.
+async fn hand_over(member: &Member, serving: &[MemberId]) {
     let voters = member.published().members.voters();
-    for (id, ..) in etcds(member) {
-        if member.is_leading() && voters.contains(&id) {
-            timeout(member.limits().election, member.transfer_leader(id)).await.ok();
+    for id in serving {
+        if member.is_leading() && voters.contains(id) {
+            timeout(member.limits().election, member.transfer_leader(*id)).await.ok();
         }
     }
 }

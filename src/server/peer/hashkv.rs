@@ -189,7 +189,22 @@ impl Peers for HashClient {
     }
 }
 
-pub(super) async fn ask(
+/// Returns the first answer from one of `urls`.
+pub(super) async fn ask_any(
+    dialer: &Dialer,
+    urls: &[Url],
+    cluster_id: ClusterId,
+    revision: i64,
+) -> Option<MemberHash> {
+    for url in urls {
+        if let Ok(hash) = ask(dialer, url, cluster_id, revision).await {
+            return Some(hash);
+        }
+    }
+    None
+}
+
+async fn ask(
     dialer: &Dialer,
     url: &Url,
     cluster_id: ClusterId,

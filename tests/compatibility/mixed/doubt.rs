@@ -6,15 +6,96 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use tonic::Code;
 
-use super::call::{Caller, Request};
+use super::call::{Caller, PASSWORD, Request};
 use super::{ETCD, Mixed, requests};
+use crate::features::migration::ctl;
 use crate::kit::process::binary;
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::page;
 use crate::kit::server::op;
 
 /// etcd 3.4 checks no permission after an alarm was raised, until it restarts. Here both etcds
-/// restart, so Quorate's guess is wrong.
+/// restart, so Quorate's guess is wrong: it deletes `w/a`.
+async fn mislead(mixed: &mut Mixed) {
+    let root = mixed.caller(2, Some("root")).await;
+    root.send::<()>(&requests::alarm(AlarmAction::Activate, 1)).await.unwrap();
+    for node in [ETCD, 1] {
+        // An alarm that it applied only after its restart would count.
+        mixed.wait_serving(node).await;
+        mixed.cluster.terminate(node).await;
+        mixed.cluster.run(node);
+        mixed.wait_serving(node).await;
+    }
+    let delete = pb::DeleteRangeRequest { key: "w/a".into(), ..Default::default() };
+    let (nobody, delete) = (mixed.caller(ETCD, None).await, Request::of("KV/DeleteRange", &delete));
+    wait_for("etcd's refusal", || async {
+        let refusal = nobody.send::<()>(&delete).await.unwrap_err();
+        refusal.message().contains("user name is empty").then_some(()).ok_or(refusal.to_string())
+    })
+    .await;
+    let root = mixed.caller(ETCD, Some("root")).await;
+    root.send::<()>(&requests::alarm(AlarmAction::Deactivate, 1)).await.unwrap();
+    mixed.cluster.wait_logged(2, 0, "this member serves no keys").await;
+}
+
+/// Runs a command as root through the first member, until it succeeds.
+async fn as_root(mixed: &Mixed, line: &str) {
+    let (ports, line) = (mixed.cluster.client_ports(), format!("--user=root:{PASSWORD} {line}"));
+    wait_for(&line, async || {
+        let output = ctl(&ports[..1], &line, "");
+        output.status.success().then_some(()).ok_or(format!("{output:?}"))
+    })
+    .await;
+}
+
+async fn add(mixed: &mut Mixed) -> usize {
+    let node = mixed.cluster.place_joining(&mixed.cluster.running());
+    let member = &mixed.cluster.members[node];
+    as_root(mixed, &format!("member add {} --peer-urls {}", member.name, member.peer_url)).await;
+    mixed.cluster.run(node);
+    mixed.wait_serving(node).await;
+    node
+}
+
+async fn remove(mixed: &mut Mixed, node: usize) {
+    let (root, list) = (mixed.caller(ETCD, Some("root")).await, "Cluster/MemberList");
+    let list: pb::MemberListResponse = root.send(&Request::of(list, &())).await.unwrap();
+    let name = &mixed.cluster.members[node].name;
+    let id = list.members.iter().find(|member| member.name == *name).unwrap().id;
+    mixed.cluster.terminate(node).await;
+    mixed.wait_serving(ETCD).await;
+    as_root(mixed, &format!("member remove {id:x}")).await;
+}
+
+#[test]
+fn members_that_have_guessed_wrong_do_not_outvote_the_last_etcd() {
+    needs::require!(Slow);
+    rig::run(async {
+        let Some(mut mixed) = Mixed::start("3.4", 2).await else { return };
+        let second = add(&mut mixed).await;
+        mislead(&mut mixed).await;
+        remove(&mut mixed, 1).await;
+        mixed.cluster.terminate(ETCD).await;
+        mixed.cluster.members[ETCD].binary = None;
+        mixed.cluster.run(ETCD);
+        mixed.wait_serving(ETCD).await;
+        // After a restart, the next warning follows a comparison with the swapped member.
+        for node in [2, second] {
+            mixed.cluster.terminate(node).await;
+            let logged = mixed.cluster.members[node].log_text().len();
+            mixed.cluster.run(node);
+            mixed.cluster.wait_logged(node, logged, "this member serves no keys").await;
+            mixed.assert_no_other_answer().await;
+        }
+
+        // As the log advises. With the empty member, a majority outvotes the other guess.
+        remove(&mut mixed, second).await;
+        add(&mut mixed).await;
+        mixed.wait_serving(2).await;
+        mixed.assert_no_other_answer().await;
+    });
+}
+
 #[test]
 fn a_member_that_has_guessed_wrong_serves_no_keys_until_no_etcd_is_left() {
     needs::require!(Slow);
@@ -25,28 +106,7 @@ fn a_member_that_has_guessed_wrong_serves_no_keys_until_no_etcd_is_left() {
         let from = pb::WatchCreateRequest { key: "w/a".into(), ..Default::default() };
         let mut events = root.watch(from).await;
         assert!(events.message().await.unwrap().unwrap().created);
-        root.send::<()>(&requests::alarm(AlarmAction::Activate, 1)).await.unwrap();
-        for node in [ETCD, 1] {
-            mixed.cluster.terminate(node).await;
-            mixed.cluster.run(node);
-            mixed.wait_serving(node).await;
-        }
-
-        let delete = pb::DeleteRangeRequest { key: "w/a".into(), ..Default::default() };
-        let (nobody, delete) =
-            (mixed.caller(ETCD, None).await, Request::of("KV/DeleteRange", &delete));
-        wait_for("etcd's refusal", || async {
-            let refusal = nobody.send::<()>(&delete).await.unwrap_err();
-            refusal
-                .message()
-                .contains("user name is empty")
-                .then_some(())
-                .ok_or(refusal.to_string())
-        })
-        .await;
-        let root = mixed.caller(ETCD, Some("root")).await;
-        root.send::<()>(&requests::alarm(AlarmAction::Deactivate, 1)).await.unwrap();
-        mixed.cluster.wait_logged(2, 0, "this member serves no keys").await;
+        mislead(&mut mixed).await;
         let root = mixed.caller(2, Some("root")).await;
         assert_eq!(Mixed::keys(&root).await.unwrap_err().code(), Code::Unavailable);
         assert_eq!(

@@ -95,7 +95,7 @@ impl Comparison {
                 continue;
             }
             let with_keys = turn > 0 || self.shared.sizes().live <= FIRST_BYTES_MAX;
-            let report = round::compare(&self.member, &self.dialer, with_keys).await;
+            let (report, _) = round::compare(&self.member, &self.dialer, with_keys).await;
             diverged = report.diverged(&diverged);
             self.set_diverged((!diverged.is_empty()).then(|| divergence.clone())).await;
             // Scrub the engine, because a failed checksum is stronger evidence than any vote, and

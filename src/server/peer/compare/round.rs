@@ -36,8 +36,13 @@ struct Round<'a> {
     pause: Duration,
 }
 
-/// Compares this member with all others. Keys are compared only if `with_keys` is set.
-pub async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> Report {
+/// Compares this member with all others. Keys are compared only if `with_keys` is set. Also
+/// returns the peers that have answered without a doubt about their own data.
+pub async fn compare(
+    member: &Arc<Member>,
+    dialer: &Dialer,
+    with_keys: bool,
+) -> (Report, Vec<MemberId>) {
     let members = member.published().members.clone();
     let others = members.members().filter(|peer| peer.id != member.id().0);
     let peers =
@@ -45,14 +50,16 @@ pub async fn compare(member: &Arc<Member>, dialer: &Dialer, with_keys: bool) -> 
     let report = Report::new(member.id(), members.voters());
     let mut round = Round { member, dialer, peers, report, pause: PAUSE_MIN };
     round.vote(&Part::OF_STATE, async |round| round.state().await).await;
+    let serving = round.peers.iter().filter(|peer| peer.serves || peer.lacks_digests);
+    let serving = serving.map(|peer| peer.id).collect();
     if !with_keys {
-        round.report.unconfirmed.insert(Part::Keys);
+        round.report.skip_keys();
     } else if round.peers.iter().any(|peer| peer.lacks_digests) {
         round.vote(&[Part::Keys], async |round| round.hash_kv().await.unwrap_or_default()).await;
     } else {
         round.keys().await;
     }
-    round.report
+    (round.report, serving)
 }
 
 /// Splits the responses into digests and refusals.
@@ -124,7 +131,7 @@ impl Round<'_> {
                 _ => break,
             }
         }
-        self.report.unconfirmed.insert(Part::Keys);
+        self.report.skip_keys();
     }
 
     /// Collects the digests of a slice that begins at `from`, and returns them with the slice's
@@ -186,14 +193,8 @@ impl Round<'_> {
         sleep(HASH_KV_DELAY).await;
         let dialer = &self.dialer.within(HASH_KV_TIMEOUT);
         let asking = self.peers.iter().map(|peer| async move {
-            for url in &peer.urls {
-                if let Ok(theirs) =
-                    hashkv::ask(dialer, url, self.member.cluster_id(), revision).await
-                {
-                    return Some((peer.id, theirs.hash));
-                }
-            }
-            None
+            let theirs = hashkv::ask_any(dialer, &peer.urls, self.member.cluster_id(), revision);
+            Some((peer.id, theirs.await?.hash))
         });
         let hashes = join_all(asking).await.into_iter().flatten().chain([(self.member.id(), own)]);
         let comparable = hashes.filter(|(_, hash)| hash.compact_revision == own.compact_revision);

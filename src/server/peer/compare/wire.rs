@@ -23,6 +23,8 @@ use crate::peer::client::{self, Dialer};
 use crate::peer::cluster_info;
 
 const PATH: &str = "/quorate/digest";
+/// Marks the response of a member that may differ from an etcd.
+const IN_DOUBT: &str = "X-Quorate-In-Doubt";
 const QUESTION_MAX: usize = 1 << 10;
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The bytes that the requesting member reads for a slice.
@@ -71,7 +73,8 @@ async fn digest(State(member): State<Arc<Member>>, body: Bytes) -> Response {
         },
     };
     let json = serde_json::to_vec(&answer).expect("numbers are always JSON");
-    ([(header::CONTENT_TYPE, "application/json")], json).into_response()
+    let doubt = member.published().is_in_doubt().then_some([(IN_DOUBT, "true")]);
+    (doubt, [(header::CONTENT_TYPE, "application/json")], json).into_response()
 }
 
 /// A peer during one comparison. Its connection is kept, or each slice would cost a TLS handshake.
@@ -80,6 +83,8 @@ pub(super) struct Remote {
     pub urls: Vec<Url>,
     /// Whether it is etcd, or a release of Quorate without digests.
     pub lacks_digests: bool,
+    /// Whether its last response had digests, and showed no doubt about them.
+    pub serves: bool,
     cluster: ClusterId,
     connection: Option<(Url, SendRequest<Full<Bytes>>)>,
 }
@@ -94,7 +99,8 @@ impl Remote {
                 break;
             }
         }
-        Remote { id: MemberId(peer.id), urls, lacks_digests: false, cluster, connection }
+        let id = MemberId(peer.id);
+        Remote { id, urls, lacks_digests: false, serves: false, cluster, connection }
     }
 
     /// Requests digests from the peer. Returns `None` if the request fails, and for all later
@@ -114,7 +120,8 @@ impl Remote {
             self.lacks_digests = response.status() == StatusCode::NOT_FOUND;
             return None;
         }
-        let answer = serde_json::from_slice(response.body()).ok()?;
+        let answer: Answer = serde_json::from_slice(response.body()).ok()?;
+        self.serves = answer.is_ok() && !response.headers().contains_key(IN_DOUBT);
         self.connection = Some((url, sender));
         Some(answer)
     }
