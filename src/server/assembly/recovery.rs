@@ -56,7 +56,7 @@ pub fn is_force_due(config: &Config, disk: &SharedDisk) -> Result<bool, FileErro
     }
     // Damage may hide members. A member that is alone after all loses nothing by a normal start.
     let survey = DamagedDir::new(disk.clone(), &member.data_dir, &member.wal_dir(), None).survey();
-    let is_alone = survey.is_sole_voter() && survey.members.len() == 1;
+    let is_alone = survey.is_only_member();
     if !is_alone {
         tracing::warn!(
             "ignored --force-new-cluster, which is left over: the last start had it too, and other \

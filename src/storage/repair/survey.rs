@@ -44,6 +44,11 @@ impl Survey {
         let voters = self.members.iter().filter(|member| !member.is_learner);
         self.has_all_members && voters.map(|voter| Some(MemberId(voter.id))).eq([self.member_id])
     }
+
+    /// Whether this member is known to have no peer, not even a learner.
+    pub fn is_only_member(&self) -> bool {
+        self.is_sole_voter() && self.members.len() == 1
+    }
 }
 
 impl DamagedDir {

@@ -278,3 +278,39 @@ fn no_checksum_finding_is_cleared() {
         assert!(accept(&cluster, C, C).unwrap_err().contains("this copy is damaged"));
     });
 }
+
+/// The learner has the writes that the copy lacks, so the operator has to give them up.
+#[test]
+fn the_live_copy_of_a_voter_with_a_learner_serves_only_with_a_raised_revision() {
+    needs::require!(Slow);
+    rig::run(async {
+        let mut cluster = filled(1, direct("redb")).await;
+        let learner = super::wiped::grow(&mut cluster, true).await;
+        cluster.kill(A);
+        faults::keep_copy(&cluster.members[A]);
+        cluster.run(A);
+        put(&cluster, A, "lost").await;
+        let seen = cluster.client(A).revision().await.unwrap();
+        [learner, A].into_iter().for_each(|node| cluster.kill(node));
+        let mark = cluster.members[A].data.join("member/wal").join(quorate_storage::wal::SYNC_MARK);
+        let newer = std::fs::read(&mark).unwrap();
+        faults::roll_back(&cluster.members[A]);
+        std::fs::write(mark, newer).unwrap();
+
+        cluster.run_until(A, "`quorate utl accept-rollback ").await;
+        cluster.kill(A);
+        [A, learner].into_iter().for_each(|node| accept(&cluster, node, A).unwrap());
+        cluster.run(A);
+        cluster.run_until(learner, "ready to serve client requests").await;
+        assert!(!has(&cluster, A, "lost").await);
+        put(&cluster, A, "later").await;
+        let revision = cluster.client(A).revision().await.unwrap();
+        assert!(revision > seen + 999_000_000, "{revision}");
+        rig::wait_for("the learner", async || {
+            let header = cluster.client(learner).status().await.unwrap().header.unwrap();
+            (header.revision == revision).then_some(()).ok_or(header.revision.to_string())
+        })
+        .await;
+        assert_eq!(repairs(&cluster.members[learner]), 1);
+    });
+}

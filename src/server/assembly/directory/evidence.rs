@@ -37,9 +37,9 @@ pub fn check_ledger(config: &Config, disk: &SharedDisk, log_end: Position) -> Re
         || config.cluster.force_new
         || config.storage.unsafe_no_fsync
         || files.lineage_file().read().is_ok_and(|saved| saved.lineage.has_given_up(own))
-        // A live copy of a sole voter may have read the progress ledger after the WAL, and no peer
-        // could repair such a member.
-        || files.survey().is_sole_voter();
+        // A live copy of the only member may have read the progress ledger after the WAL, and no
+        // peer could repair such a member.
+        || files.survey().is_only_member();
     if is_explained {
         return Ok(());
     }
@@ -63,12 +63,13 @@ fn check_lineage(files: &DamagedDir, log_end: Position) -> Result<(), Finding> {
     )))
 }
 
-/// Lets a sole voter start from a live copy in which the sync mark was copied after the WAL
-/// segments, as `tar` does. Such a copy is a backup of an earlier moment. Any other member is
-/// repaired instead.
+/// Lets the only member start from a live copy in which the sync mark was copied after the WAL
+/// segments, as `tar` does. Such a copy is a backup of an earlier moment. Even a learner may have
+/// the later writes, so a member with peers needs a repair or `accept-rollback`.
 pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileError> {
     let wal_dir = config.member.wal_dir();
-    if wal::is_live_copy(&**disk, &wal_dir) && member_files(config, disk).survey().is_sole_voter() {
+    if wal::is_live_copy(&**disk, &wal_dir) && member_files(config, disk).survey().is_only_member()
+    {
         tracing::warn!(
             "wal-dir" = %wal_dir.display(),
             "the WAL is a copy that ends before its original did; later writes are missing"
@@ -83,11 +84,10 @@ pub fn accept_live_copy(config: &Config, disk: &SharedDisk) -> Result<(), FileEr
 /// WAL, which ends before the sync mark. Once that mark is deleted, nothing else shows the loss.
 pub fn note_lost_end(config: &Config, disk: &SharedDisk) -> Result<(), FileError> {
     let files = member_files(config, disk);
-    let survey = files.survey();
     // A restore that was copied over old files finds their mark, and has lost nothing.
     let log = wal::read_unmarked(&**disk, &files.wal_dir).ok();
     let Some(log) = log.filter(|log| !is_of_restore(&log.hard_state)) else { return Ok(()) };
-    if survey.is_sole_voter() && survey.members.len() == 1 {
+    if files.survey().is_only_member() {
         let bump = PendingBump::new(config.bump_amount().unwrap_or(ADVISED_AMOUNT), log.end());
         files.lineage_file().update(|saved| saved.bump = bump)?;
     }
