@@ -69,7 +69,7 @@ struct Files {
 impl Files {
     fn open(settings: ClientSettings) -> Result<Self, TlsError> {
         let identity = settings.identity.as_ref();
-        let identity = identity.map(|pair| pair.open(&settings.policy)).transpose()?;
+        let identity = identity.map(|pair| pair.open()).transpose()?;
         let ca_certs = match &settings.trust {
             Trust::CaCerts(source) if source.is_given() => Some(source.ca_certs()?),
             Trust::CaCerts(_) | Trust::Everybody => None,

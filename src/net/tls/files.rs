@@ -9,16 +9,16 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use rustls::DistinguishedName;
-use rustls::crypto::CryptoProvider;
+use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::{CertifiedKey, SigningKey};
 use sha2::{Digest, Sha256};
 
 use super::TlsError;
 use super::certificate::Certificate;
-use super::cipher_suites::Policy;
 use super::crl::RevocationLists;
 use super::der::{Der, SEQUENCE};
+use super::multi_prime;
 use super::pem::{self, Block};
 
 /// The file size limit. It exceeds any reasonable CA bundle or CRL, and keeps a wrong path, such as
@@ -86,14 +86,13 @@ impl Pair {
     ///
     /// # Errors
     /// If they cannot. The error names the file and the cause.
-    pub fn check(&self, policy: &Policy) -> Result<(), TlsError> {
-        self.open(policy).map(|_| ())
+    pub fn check(&self) -> Result<(), TlsError> {
+        self.open().map(|_| ())
     }
 
-    pub(super) fn open(&self, policy: &Policy) -> Result<WatchedFiles<Identity>, TlsError> {
-        let provider = policy.provider.clone();
+    pub(super) fn open(&self) -> Result<WatchedFiles<Identity>, TlsError> {
         let parse = move |files: &[Vec<u8>]| match files {
-            [chain, key] => Identity::parse(chain, key, &provider),
+            [chain, key] => Identity::parse(chain, key),
             _ => Err("a certificate and a key are needed".to_owned()),
         };
         WatchedFiles::open(vec![self.certificate.clone(), self.key.clone()], parse, None)
@@ -146,18 +145,14 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Reads a chain and the key of its first certificate, both PEM.
-    pub(super) fn parse(
-        chain: &[u8],
-        key: &[u8],
-        provider: &CryptoProvider,
-    ) -> Result<Self, String> {
+    pub(super) fn parse(chain: &[u8], key: &[u8]) -> Result<Self, String> {
         let chain = wanted(chain, is_certificate, NO_CERTIFICATE)?;
         let chain = Vec::from_iter(chain.into_iter().map(|block| CertificateDer::from(block.der)));
         let key = &wanted(key, is_key, "no unencrypted private key in the key file")?[0];
         let leaf = &chain[0];
         let leaf = Certificate::parse(leaf).map_err(|error| error.to_string())?;
         leaf.key.check_strength().map_err(|error| error.to_string())?;
-        let key = private_key(&key.der, provider)?;
+        let key = private_key(&key.der)?;
         // Compare the keys here, because rustls's own check cannot parse every certificate that is
         // accepted here.
         if key.public_key().is_some_and(|public| *public != *leaf.key.whole) {
@@ -203,17 +198,20 @@ fn wanted(file: &[u8], counts: fn(&Block) -> bool, none: &str) -> Result<Vec<Blo
 
 /// Reads a key in PKCS #8, PKCS #1 or SEC 1. As in Go, its label does not say which, and bytes
 /// behind it are ignored.
-fn private_key(der: &[u8], provider: &CryptoProvider) -> Result<Arc<dyn SigningKey>, String> {
+///
+/// # Errors
+/// If it is no key of a supported kind.
+pub fn private_key(der: &[u8]) -> Result<Arc<dyn SigningKey>, String> {
     let der = || Der(der).any().map_or(der, |key| key.whole).to_vec();
     let forms = [
         PrivateKeyDer::Pkcs8(der().into()),
         PrivateKeyDer::Pkcs1(der().into()),
         PrivateKeyDer::Sec1(der().into()),
     ];
-    let key = forms.into_iter().find_map(|key| provider.key_provider.load_private_key(key).ok());
-    key.ok_or_else(|| {
-        "the private key cannot be used: want RSA with two primes and 2048 to 8192 bits, ECDSA \
-         with P-256, P-384 or P-521, or Ed25519"
+    let key = forms.into_iter().find_map(|key| any_supported_type(&key).ok());
+    key.or_else(|| multi_prime::read(&der())).ok_or_else(|| {
+        "the private key cannot be used: want RSA with 2048 to 8192 bits, ECDSA with P-256, P-384 \
+         or P-521, or Ed25519"
             .to_owned()
     })
 }

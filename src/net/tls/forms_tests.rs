@@ -28,15 +28,16 @@ fn shell(dir: &Path, script: &str) -> Vec<u8> {
 fn a_key_is_read_by_its_content_under_any_label() {
     needs::require!(Openssl);
     let dir = tempfile::tempdir().unwrap();
-    let (run, policy) = (|script: &str| shell(dir.path(), script), Policy::default());
+    let run = |script: &str| shell(dir.path(), script);
     let certified = "openssl req -x509 -key key -subj /CN=a";
     for (algorithm, forms) in [
         ("RSA", &["", "-traditional"][..]),
+        ("RSA -pkeyopt rsa_keygen_primes:3", &["", "-traditional"]),
         ("EC -pkeyopt ec_paramgen_curve:P-256", &["", "-traditional"]),
         ("ED25519", &[""]),
     ] {
         let chain = run(&format!("openssl genpkey -algorithm {algorithm} -out key; {certified}"));
-        let read = |key: &[u8]| Identity::parse(&chain, key, &policy.provider).map(drop);
+        let read = |key: &[u8]| Identity::parse(&chain, key).map(drop);
         for form in forms {
             for label in ["", "RSA ", "EC ", "ED25519 "] {
                 let relabel = format!("sed -E 's/(BEGIN|END) .*PRIVATE/\\1 {label}PRIVATE/'");
@@ -50,6 +51,33 @@ fn a_key_is_read_by_its_content_under_any_label() {
         let other = run(&format!("openssl genpkey -algorithm {algorithm}"));
         assert_eq!(read(&other).unwrap_err(), "private key does not match the certificate");
     }
+}
+
+#[test]
+fn openssl_verifies_the_signatures_of_a_key_with_three_primes() {
+    use rustls::SignatureScheme as Scheme;
+    needs::require!(Openssl);
+    let dir = tempfile::tempdir().unwrap();
+    let run = |script: &str| shell(dir.path(), script);
+    let mut der = run("openssl genrsa -primes 3 -out key 2048; openssl pkey -in key -outform der");
+    let key = private_key(&der).unwrap();
+    let pss = "-sigopt rsa_padding_mode:pss -sigopt rsa_pss_saltlen:digest";
+    for (bits, schemes) in [
+        (256, [Scheme::RSA_PKCS1_SHA256, Scheme::RSA_PSS_SHA256]),
+        (384, [Scheme::RSA_PKCS1_SHA384, Scheme::RSA_PSS_SHA384]),
+        (512, [Scheme::RSA_PKCS1_SHA512, Scheme::RSA_PSS_SHA512]),
+    ] {
+        for (scheme, padding) in schemes.into_iter().zip(["", pss]) {
+            let signed = key.choose_scheme(&[scheme]).unwrap().sign(b"text").unwrap();
+            std::fs::write(dir.path().join("signed"), signed).unwrap();
+            let verify =
+                format!("openssl dgst -sha{bits} {padding} -prverify key -signature signed");
+            assert_eq!(run(&format!("printf text | {verify}")), b"Verified OK\n");
+        }
+    }
+    // This byte is within the private exponent.
+    der[400] ^= 1;
+    assert!(private_key(&der).is_err());
 }
 
 #[test]

@@ -20,6 +20,7 @@ mod der;
 mod files;
 mod handshake_error;
 mod handshake_limit;
+mod multi_prime;
 mod names;
 mod odd_name;
 mod own;
@@ -39,7 +40,7 @@ use std::path::PathBuf;
 pub use certificate::Expiry;
 pub use cipher_suites::Policy;
 pub use client::{Client, ClientSettings, Trust};
-pub use files::{Pair, Source, common_name_in};
+pub use files::{Pair, Source, common_name_in, private_key};
 pub use handshake_error::{is_distrusted, readable_error, reason};
 pub use handshake_limit::{
     AbortReason, HANDSHAKE_TIMEOUT, HANDSHAKES_MAX, HandshakePermit, Handshakes,

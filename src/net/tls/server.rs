@@ -62,7 +62,7 @@ struct Files {
 
 impl Files {
     fn open(settings: ServerSettings) -> Result<Self, TlsError> {
-        let identity = settings.identity.open(&settings.policy)?;
+        let identity = settings.identity.open()?;
         let ca_certs = settings.ca_certs.as_ref().map(Source::ca_certs).transpose()?;
         if let (Some(source), Some(found)) = (&settings.ca_certs, &ca_certs)
             && found.value().all.is_empty()

@@ -203,7 +203,7 @@ impl Server {
         if let Some(unused) = settings.client_certificate() {
             // `--client-cert-file` is validated but never presented, because the JSON gateway calls
             // the gRPC services in-process instead of dialling them.
-            unused.check(&settings.policy)?;
+            unused.check()?;
         }
         Self::with(&settings)
     }

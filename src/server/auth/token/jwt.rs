@@ -13,7 +13,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use quorate_config::JwtOptions;
 use quorate_core::auth::password::Stamp;
-use quorate_net::tls::pem;
+use quorate_net::tls::{pem, private_key};
+use rustls::SignatureScheme as Scheme;
 use serde::{Deserialize, Serialize};
 
 use super::IssueError;
@@ -81,7 +82,7 @@ struct ClaimsIn {
 
 enum SigningKey {
     Hmac(Box<hmac::Key>),
-    Rsa(signature::RsaKeyPair, &'static dyn signature::RsaEncoding),
+    Rsa(Box<dyn rustls::sign::Signer>),
     Ecdsa(signature::EcdsaKeyPair),
     Ed25519(signature::Ed25519KeyPair),
 }
@@ -104,7 +105,7 @@ pub(super) struct Jwt {
 /// The algorithms of a sign-method.
 enum Family {
     Hmac(hmac::Algorithm),
-    Rsa(&'static dyn signature::RsaEncoding, &'static signature::RsaParameters),
+    Rsa(Scheme, &'static signature::RsaParameters),
     Ecdsa(
         &'static signature::EcdsaSigningAlgorithm,
         &'static signature::EcdsaVerificationAlgorithm,
@@ -118,12 +119,12 @@ fn family(method: &str) -> Option<Family> {
         "HS256" => Family::Hmac(hmac::HMAC_SHA256),
         "HS384" => Family::Hmac(hmac::HMAC_SHA384),
         "HS512" => Family::Hmac(hmac::HMAC_SHA512),
-        "RS256" => Family::Rsa(&s::RSA_PKCS1_SHA256, &s::RSA_PKCS1_2048_8192_SHA256),
-        "RS384" => Family::Rsa(&s::RSA_PKCS1_SHA384, &s::RSA_PKCS1_2048_8192_SHA384),
-        "RS512" => Family::Rsa(&s::RSA_PKCS1_SHA512, &s::RSA_PKCS1_2048_8192_SHA512),
-        "PS256" => Family::Rsa(&s::RSA_PSS_SHA256, &s::RSA_PSS_2048_8192_SHA256),
-        "PS384" => Family::Rsa(&s::RSA_PSS_SHA384, &s::RSA_PSS_2048_8192_SHA384),
-        "PS512" => Family::Rsa(&s::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
+        "RS256" => Family::Rsa(Scheme::RSA_PKCS1_SHA256, &s::RSA_PKCS1_2048_8192_SHA256),
+        "RS384" => Family::Rsa(Scheme::RSA_PKCS1_SHA384, &s::RSA_PKCS1_2048_8192_SHA384),
+        "RS512" => Family::Rsa(Scheme::RSA_PKCS1_SHA512, &s::RSA_PKCS1_2048_8192_SHA512),
+        "PS256" => Family::Rsa(Scheme::RSA_PSS_SHA256, &s::RSA_PSS_2048_8192_SHA256),
+        "PS384" => Family::Rsa(Scheme::RSA_PSS_SHA384, &s::RSA_PSS_2048_8192_SHA384),
+        "PS512" => Family::Rsa(Scheme::RSA_PSS_SHA512, &s::RSA_PSS_2048_8192_SHA512),
         "ES256" => Family::Ecdsa(&s::ECDSA_P256_SHA256_FIXED_SIGNING, &s::ECDSA_P256_SHA256_FIXED),
         "ES384" => Family::Ecdsa(&s::ECDSA_P384_SHA384_FIXED_SIGNING, &s::ECDSA_P384_SHA384_FIXED),
         "ES512" => Family::Ecdsa(&s::ECDSA_P521_SHA512_FIXED_SIGNING, &s::ECDSA_P521_SHA512_FIXED),
@@ -205,14 +206,14 @@ impl Jwt {
                 let key = Box::new(hmac::Key::new(algorithm, &secret.bytes));
                 (Some(SigningKey::Hmac(key.clone())), VerifyingKey::Hmac(key))
             }
-            Family::Rsa(encoding, parameters) => {
+            Family::Rsa(scheme, parameters) => {
                 let read = |file: &File<'_>| {
-                    let pair = file.pem(|der| {
-                        signature::RsaKeyPair::from_pkcs8(der)
-                            .or_else(|_| signature::RsaKeyPair::from_der(der))
-                    })?;
-                    let own = pair.public_key().as_ref().to_vec();
-                    Ok((SigningKey::Rsa(pair, encoding), own))
+                    file.pem(|der| {
+                        let key = private_key(der)?;
+                        let parts = key.choose_scheme(&[scheme]).zip(key.public_key());
+                        let (signer, own) = parts.ok_or("it is no RSA key")?;
+                        Ok::<_, String>((SigningKey::Rsa(signer), own.to_vec()))
+                    })
                 };
                 pair(private, public, parameters, read)?.ok_or_else(|| missing(EITHER))?
             }
@@ -329,12 +330,7 @@ impl SigningKey {
         let random = SystemRandom::new();
         Ok(match self {
             SigningKey::Hmac(key) => hmac::sign(key, message).as_ref().to_vec(),
-            SigningKey::Rsa(pair, encoding) => {
-                let mut signed = vec![0; pair.public_modulus_len()];
-                pair.sign(*encoding, &random, message, &mut signed)
-                    .map_err(|_| IssueError::Failed)?;
-                signed
-            }
+            SigningKey::Rsa(signer) => signer.sign(message).map_err(|_| IssueError::Failed)?,
             SigningKey::Ecdsa(pair) => {
                 let signed = pair.sign(&random, message).map_err(|_| IssueError::Failed)?;
                 signed.as_ref().to_vec()
