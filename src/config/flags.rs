@@ -380,7 +380,7 @@ pub const FLAGS: &[Flag] = &[
     flag("discovery-service", Group::Own, Key::Same, |c| Slot::Text(&mut c.listen.discovery_service), "URL of a discovery service that this member offers to other clusters, as http://host:port: GET /new?size=3 answers a URL for their --discovery. Empty: no service."),
     flag("audit-log", Group::Own, Key::Same, |c| Slot::Path(&mut c.extra_mut().audit.path), "File that gets a JSON line for each write, administrative call, login and refusal; or stdout. Empty: no audit log."),
     flag("audit-log-reads", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().audit.reads), "Also write an audit line for each read and each new watcher."),
-    flag("audit-log-strict", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().audit.strict), "Refuse requests while the audit log cannot be written; false drops their lines and counts them."),
+    flag("audit-log-strict", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().audit.strict), "Acknowledge a change only once its line is synced, and refuse requests while the audit log cannot be written; false drops their lines and counts them."),
     flag("audit-log-maxsize", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().audit.rotation.maxsize), "MiB at which the audit log is rotated; 0 stands for the default."),
     flag("audit-log-maxbackup", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().audit.rotation.maxbackups), "Rotated audit logs kept; 0 keeps all."),
     flag("audit-log-maxage", Group::Own, Key::Same, |c| Slot::Uint(&mut c.extra_mut().audit.rotation.maxage), "Days after which a rotated audit log is deleted; 0 sets no limit."),

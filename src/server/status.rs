@@ -143,6 +143,9 @@ statuses! {
     /// Specific to Quorate's `--audit-log-strict`. The request has not started.
     audit_log_stalled = Unavailable
         "etcdserver: this member cannot write its audit log; use another endpoint";
+    /// Specific to Quorate's `--audit-log-strict`.
+    audit_line_unsynced = Unknown
+        "etcdserver: the request has taken effect, but this member cannot write its audit log";
     revision_lost = Unavailable
         "etcdserver: a compaction or a snapshot removed the revision during a long read; read again";
     timeout = Unavailable "etcdserver: request timed out" as Interrupted;

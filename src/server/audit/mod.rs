@@ -3,7 +3,8 @@
 //! Each request gets a [`Record`] when it starts. When the request ends, its own thread formats the
 //! record as a line (`line`) and appends it to a buffer (`queue`). A background thread (`writer`)
 //! writes that buffer to the file (`output`) ten times a second. So a request makes no system call,
-//! and never waits for the disk.
+//! and does not wait for the disk. Only a strict log holds the reply to a change until its lines
+//! are synced, and then writes at once.
 
 mod line;
 mod notes;
@@ -22,7 +23,7 @@ use self::line::Line;
 pub use self::notes::Notes;
 use self::output::Output;
 use self::queue::Queue;
-pub use self::record::{Class, Client, Outcome, Record};
+pub use self::record::{Class, Client, Outcome, Record, Unsynced};
 pub use self::subject::{Action, KeyOp, Op, Subject, Txn};
 use quorate_config::Audit;
 use quorate_telemetry::metrics::Metrics;

@@ -4,6 +4,7 @@ use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Condvar, Mutex};
 use quorate_telemetry::metrics::Metrics;
+use tokio::sync::oneshot;
 
 /// Bytes of unwritten lines above which further lines are dropped.
 pub(super) const BACKLOG_MAX: usize = 16 << 20;
@@ -11,8 +12,8 @@ pub(super) const BACKLOG_MAX: usize = 16 << 20;
 /// of requests in flight.
 const STRICT_BACKLOG_MAX: usize = BACKLOG_MAX / 2;
 /// A strict log also refuses requests while the current write has been running for longer than
-/// this.
-const STRICT_WRITE_MAX: Duration = Duration::from_secs(5);
+/// this. A reply waits as long for its lines.
+pub(super) const STRICT_WRITE_MAX: Duration = Duration::from_secs(5);
 /// The writer is woken early once this many bytes are queued.
 const BATCH_BYTES: usize = 1 << 20;
 
@@ -28,6 +29,8 @@ pub(super) struct Gap {
 struct State {
     /// Complete lines that the writer has not taken yet.
     lines: Vec<u8>,
+    /// The requests that wait until these lines are on disk.
+    waiters: Vec<oneshot::Sender<()>>,
     /// The number and size of all unwritten lines, including those that the writer has taken.
     backlog_lines: usize,
     backlog_bytes: usize,
@@ -76,7 +79,19 @@ impl Queue {
     /// Appends a line, or drops and counts it if the backlog is full. A promised line is never
     /// dropped: such lines are bounded by the number of requests in flight instead.
     pub(super) fn push(&self, line: &[u8], is_promised: bool) {
-        let mut state = self.state.lock();
+        self.push_to(&mut self.state.lock(), line, is_promised);
+    }
+
+    /// Appends a promised line, and has it synced at once. The receiver fails if the sync does.
+    pub(super) fn push_awaited(&self, line: &[u8]) -> oneshot::Receiver<()> {
+        let ((waiter, synced), mut state) = (oneshot::channel(), self.state.lock());
+        self.push_to(&mut state, line, true);
+        state.waiters.push(waiter);
+        self.wakes_writer.notify_one();
+        synced
+    }
+
+    fn push_to(&self, state: &mut State, line: &[u8], is_promised: bool) {
         if !is_promised && state.backlog_bytes + line.len() > BACKLOG_MAX {
             state.gap().dropped += 1;
             return self.metrics.audit_dropped.increment(1);
@@ -107,7 +122,9 @@ impl Queue {
     /// for the next line.
     pub(super) fn wait(&self, pause: Duration, may_sleep: bool) {
         let mut state = self.state.lock();
-        let gathers = |state: &mut State| !state.is_flushing && state.lines.len() < BATCH_BYTES;
+        let gathers = |state: &mut State| {
+            !state.is_flushing && state.waiters.is_empty() && state.lines.len() < BATCH_BYTES
+        };
         self.wakes_writer.wait_while_for(&mut state, gathers, pause);
         if may_sleep && state.lines.is_empty() && state.gap.is_none() {
             state.is_idle = true;
@@ -117,12 +134,12 @@ impl Queue {
     }
 
     /// Begins a write by swapping the empty `batch` with the queued lines. Returns the gap that
-    /// follows those lines, if any.
-    pub(super) fn take(&self, batch: &mut Vec<u8>) -> Option<Gap> {
+    /// follows those lines, if any, and their waiters.
+    pub(super) fn take(&self, batch: &mut Vec<u8>) -> (Option<Gap>, Vec<oneshot::Sender<()>>) {
         let mut state = self.state.lock();
         std::mem::swap(&mut state.lines, batch);
         state.writing_since = Some(Instant::now());
-        state.gap.take()
+        (state.gap.take(), std::mem::take(&mut state.waiters))
     }
 
     pub(super) fn note_written(&self, lines: usize, bytes: usize) {

@@ -3,7 +3,10 @@
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use tokio::sync::oneshot;
+
 use super::line::Line;
+use super::queue::STRICT_WRITE_MAX;
 use super::{AuditLog, Subject};
 
 /// Determines whether a request is logged. A denied request is always logged.
@@ -52,6 +55,18 @@ pub struct Client {
     pub address: Option<SocketAddr>,
 }
 
+/// The lines that have to be on disk before a request is acknowledged.
+#[derive(Default)]
+pub struct Unsynced(Vec<oneshot::Receiver<()>>);
+
+impl Unsynced {
+    /// Waits for the lines. Returns false if the disk has failed, or takes too long.
+    pub async fn wait(self) -> bool {
+        let all = futures_util::future::try_join_all(self.0);
+        matches!(tokio::time::timeout(STRICT_WRITE_MAX, all).await, Ok(Ok(_)))
+    }
+}
+
 /// The record of a request in flight. If it is dropped before [`Record::finish`], the line reports
 /// that the caller has left.
 pub struct Record {
@@ -72,6 +87,7 @@ pub struct Record {
     is_finished: bool,
     /// A strict log has admitted the request, and so must not drop its lines.
     is_promised: bool,
+    unsynced: Unsynced,
 }
 
 impl Record {
@@ -95,6 +111,7 @@ impl Record {
             revision_before: None,
             is_finished: false,
             is_promised: false,
+            unsynced: Unsynced::default(),
         }
     }
 
@@ -130,12 +147,17 @@ impl Record {
         }
     }
 
+    /// What a strict log has yet to sync of a change that has succeeded.
+    pub fn unsynced(&mut self) -> Option<Unsynced> {
+        (!self.unsynced.0.is_empty()).then(|| std::mem::take(&mut self.unsynced))
+    }
+
     /// Ends the record without a line.
     pub fn discard(&mut self) {
         self.is_finished = true;
     }
 
-    fn write(&self, outcome: Outcome) {
+    fn write(&mut self, outcome: Outcome) {
         if !self.is_logged() && outcome != Outcome::Denied {
             return;
         }
@@ -159,8 +181,12 @@ impl Record {
         let with_compares = self.log.has_reads || outcome == Outcome::Denied;
         // A refused request has changed nothing, and must not be able to flood the log.
         let may_continue = matches!(outcome, Outcome::Ok | Outcome::Unknown);
-        self.subject.write(line, with_compares, may_continue, |line| {
-            self.log.queue.push(&line.end(), self.is_promised);
+        // The lines of inner steps precede that of their request.
+        let is_awaited = self.is_promised
+            && (self.class, outcome, self.is_internal) == (Class::Always, Outcome::Ok, false);
+        self.subject.write(line, with_compares, may_continue, |line| match is_awaited {
+            true => self.unsynced.0.push(self.log.queue.push_awaited(&line.end())),
+            false => self.log.queue.push(&line.end(), self.is_promised),
         });
     }
 }

@@ -17,6 +17,7 @@ struct DiskState {
     was_emptied: bool,
     appends: usize,
     fails_sync: bool,
+    synced: usize,
 }
 
 /// A fake disk that accepts bytes up to its capacity.
@@ -37,7 +38,12 @@ impl Output for Disk {
     }
 
     fn sync(&mut self) -> io::Result<()> {
-        if self.0.lock().fails_sync { Err(io::Error::other("bad sector")) } else { Ok(()) }
+        let mut disk = self.0.lock();
+        if disk.fails_sync {
+            return Err(io::Error::other("bad sector"));
+        }
+        disk.synced = disk.bytes.len();
+        Ok(())
     }
 }
 
@@ -166,6 +172,24 @@ fn a_strict_log_refuses_new_requests_and_keeps_the_lines_of_all_others() {
     let gap = lines.iter().find(|line| line["op"] == "audit.Gap").unwrap();
     assert_eq!((&gap["dropped"], &gap["refused"]), (&json!(0), &json!(1)));
     assert!(rig.admits());
+}
+
+#[tokio::test]
+async fn a_strict_log_lets_a_change_be_acknowledged_only_after_its_sync() {
+    let rig = Rig::new(usize::MAX, true);
+    let end = |class, outcome| {
+        let mut record = rig.record(class, &[&[b'k'; 1000][..]; 99]);
+        assert!(record.admit());
+        record.finish(outcome);
+        record.unsynced()
+    };
+    assert!(end(Class::Always, Outcome::Ok).unwrap().wait().await);
+    let synced = rig.disk.0.lock().synced;
+    assert_eq!((synced, rig.lines().len()), (rig.text().len(), 3));
+    assert!(end(Class::Read, Outcome::Ok).or(end(Class::Always, Outcome::Denied)).is_none());
+    rig.text();
+    rig.disk.0.lock().fails_sync = true;
+    assert!(!end(Class::Always, Outcome::Ok).unwrap().wait().await);
 }
 
 #[test]

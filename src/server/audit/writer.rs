@@ -60,7 +60,7 @@ impl Writer {
         let mut batch = Vec::new();
         loop {
             self.queue.wait(PAUSE, self.unsynced_lines == 0);
-            let gap = self.queue.take(&mut batch);
+            let (gap, waiters) = self.queue.take(&mut batch);
             let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
             self.metrics.audit_pending_since.set(now.as_secs() as f64);
             let mut rest = &batch[..];
@@ -74,9 +74,12 @@ impl Writer {
             if let Some(gap) = gap {
                 self.write_gap(gap);
             }
-            let is_sound = self.sync_if_due();
+            let is_sound = self.sync_if_due(!waiters.is_empty());
             self.metrics.audit_pending_since.set(0.0);
             self.queue.end_write(is_sound);
+            for waiter in waiters.into_iter().filter(|_| is_sound) {
+                waiter.send(()).ok();
+            }
             batch.clear();
             batch.shrink_to(BUFFER_KEPT);
         }
@@ -132,8 +135,9 @@ impl Writer {
     }
 
     /// Returns whether the last sync has succeeded.
-    fn sync_if_due(&mut self) -> bool {
-        let is_due = self.synced_at.elapsed() >= SYNC_INTERVAL || self.queue.is_flushing();
+    fn sync_if_due(&mut self, is_awaited: bool) -> bool {
+        let is_due =
+            is_awaited || self.synced_at.elapsed() >= SYNC_INTERVAL || self.queue.is_flushing();
         if self.unsynced_lines == 0 || !is_due {
             return self.has_synced;
         }

@@ -25,11 +25,25 @@ async fn write_long_lines(api: &mut Api, lines: usize) {
     }
 }
 
+/// Makes such lines until a strict member withholds its acknowledgement. Returns their number.
+async fn write_until_unacknowledged(api: &mut Api) -> usize {
+    let deletes = vec![op::delete(&"\0".repeat(1000), "", false); 8];
+    for lines in 1..100 {
+        if let Err((code, message)) = api.txn(vec![], deletes.clone(), vec![]).await {
+            assert_eq!(code, Code::Unknown);
+            assert!(message.contains("the request has taken effect"), "{message}");
+            return lines;
+        }
+    }
+    panic!("all were acknowledged");
+}
+
 /// Puts until the member refuses. Returns the number of puts before.
 async fn put_until_refused(api: &mut Api) -> usize {
     let started = std::time::Instant::now();
     for puts in 0.. {
-        if let Err(status) = api.kv.put(put_of("counted")).await {
+        let status = api.kv.put(put_of("counted")).await.expect_err("its line is not written");
+        if status.code() != Code::Unknown {
             assert_eq!(status.code(), Code::Unavailable);
             assert!(status.message().contains("cannot write its audit log"), "{status}");
             return puts;
@@ -172,8 +186,7 @@ async fn a_strict_member_refuses_writes_while_its_disk_hangs_and_keeps_leases() 
     let daemon = setup.start();
     let mut api = api(&setup);
     let id = api.grant(600, 0).await.unwrap().id;
-    // More than a pipe holds.
-    write_long_lines(&mut api, 2).await;
+    let long = write_until_unacknowledged(&mut api).await;
     let puts = put_until_refused(&mut api).await;
     assert_eq!(send(&setup, "PUT /v2/keys/a", "", "value=b").await, 503);
     assert_eq!(send(&setup, "POST /v3/kv/put", "", r#"{"key":"YQ=="}"#).await, 503);
@@ -191,14 +204,31 @@ async fn a_strict_member_refuses_writes_while_its_disk_hangs_and_keeps_leases() 
 
     let lines = BufReader::new(fs::File::open(&log.path).unwrap()).lines().map(Result::unwrap);
     let (kept, gap) = lines.enumerate().find(|(_, line)| line.contains("audit.Gap")).unwrap();
-    assert_eq!(kept, 4 + puts);
+    assert_eq!(kept, 2 + long + puts);
     assert!(gap.ends_with(r#""dropped":0,"refused":3}"#), "{gap}");
     wait_until_written(&daemon);
     api.put("again", "").await;
 }
 
 #[tokio::test]
+async fn a_strict_member_that_is_killed_has_the_line_of_each_acknowledged_change() {
+    let log = Log::new();
+    let setup = log.setup(&["--audit-log-strict", "--enable-v2"]);
+    let daemon = setup.start();
+    api(&setup).put("k", "").await;
+    api(&setup).delete("k").await;
+    daemon.kill();
+    assert_eq!(log.count(json!({"op": "KV.DeleteRange"})), 1);
+
+    let daemon = setup.start();
+    assert_eq!(send(&setup, "PUT /v2/keys/a", "", "value=b").await, 201);
+    daemon.kill();
+    assert_eq!(log.count(json!({"op": "v2.PUT"})), 1);
+}
+
+#[tokio::test]
 async fn a_strict_member_goes_on_when_its_full_disk_has_room_again() {
+    needs::require!(Slow);
     let log = Log::new();
     let Some(disk) = Tmpfs::mount(log.path.parent().unwrap(), 1) else { return };
     let setup = log.setup(&["--audit-log-strict"]);
@@ -207,7 +237,7 @@ async fn a_strict_member_goes_on_when_its_full_disk_has_room_again() {
     // The disk ends within a line.
     fs::write(log.path.with_file_name("other"), vec![0; (1 << 20) - 8192]).unwrap();
     let mut api = api(&setup);
-    write_long_lines(&mut api, 1).await;
+    assert_eq!(write_until_unacknowledged(&mut api).await, 1);
     let puts = put_until_refused(&mut api).await;
     wait_for("the audit log", || {
         daemon.logged("cannot write the audit log").ok_or_else(|| daemon.log_text())

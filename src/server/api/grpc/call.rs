@@ -280,6 +280,11 @@ where
     };
     match result {
         Ok(reply) => {
+            if let Some(lines) = call.audit_success(&reply)
+                && !Box::pin(lines.wait()).await
+            {
+                return Err(call.fail(status::audit_line_unsynced()));
+            }
             let charge = call.succeed(&reply);
             Ok((reply, charge))
         }
@@ -382,12 +387,16 @@ impl<'c> UnaryCall<'c> {
         Ok(principal)
     }
 
+    /// Writes the audit line of a success. Returns what the reply has to wait for.
+    fn audit_success(&mut self, reply: &dyn AnyMessage) -> Option<crate::audit::Unsynced> {
+        let mut record = self.audit.take()?;
+        record.succeed(self.access, reply.message());
+        record.unsynced()
+    }
+
     /// Records a success. Returns the response's charge to the connection's memory account, if it
     /// needs one.
     fn succeed(mut self, reply: &dyn AnyMessage) -> Option<metered_body::ResponseCharge> {
-        if let Some(mut record) = self.audit.take() {
-            record.succeed(self.access, reply.message());
-        }
         self.log_if_slow(Code::Ok, Some(reply));
         let bytes = reply.length();
         self.metrics.sent(bytes);

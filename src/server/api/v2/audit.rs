@@ -24,6 +24,7 @@ pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) 
     record.has_begun = true;
     let notes = Notes::attach(record, request.extensions_mut());
     let response = respond(api, request).await;
+    let mut unsynced = None;
     notes.add(|record| {
         let status = response.status();
         record.subject.number("status", status.as_u16().into());
@@ -38,7 +39,16 @@ pub(super) async fn audited(log: Arc<AuditLog>, api: Api, mut request: Request) 
             _ if status.is_success() => Outcome::Ok,
             _ => Outcome::Failed,
         });
+        unsynced = record.unsynced();
     });
+    if let Some(lines) = unsynced
+        && !lines.wait().await
+    {
+        // Clients take this status for an unknown outcome.
+        let mut response = unavailable(&status::audit_line_unsynced());
+        *response.status_mut() = StatusCode::INTERNAL_SERVER_ERROR;
+        return response;
+    }
     response
 }
 

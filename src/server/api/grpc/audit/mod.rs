@@ -19,7 +19,7 @@ use super::OversizedTxn;
 use super::call::{InternalCall, RequestContext};
 use crate::access::{Access, Authorize};
 use crate::admission::client_of;
-use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject};
+use crate::audit::{AuditLog, Class, Client, Outcome, Record, Subject, Unsynced};
 use crate::auth::identity::{Credentials, Principal};
 use crate::status::{self, Kind};
 
@@ -115,6 +115,10 @@ impl CallRecord {
             self.0.subject.number("revision", revision);
         }
         self.0.finish(Outcome::Ok);
+    }
+
+    pub fn unsynced(&mut self) -> Option<Unsynced> {
+        self.0.unsynced()
     }
 
     pub fn fail(&mut self, status: &Status) {
