@@ -5,9 +5,9 @@ use std::io::ErrorKind;
 use engine_api::{Compression, Engine, EngineError};
 use quorate_core::copy_size::Defrag;
 
-/// The warning after a shrink that does not [erase](engine_api::InPlace::erases).
-pub const NOT_ERASED: &str = "deleted values may remain in the engine's files; to erase them, \
-                              defragment again when the disk has room for a copy";
+/// The error after a shrink that does not [erase](engine_api::InPlace::erases).
+pub const NOT_ERASED: &str = "the files were shrunk in place, but deleted values may remain in \
+    them; to erase those, defragment again when the disk has room for a copy";
 
 /// Whether a copy has failed because the disk has no room for it.
 pub fn lacks_room(error: &EngineError) -> bool {

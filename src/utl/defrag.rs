@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use engine_api::{InPlace, Reclaim, Reclaimed};
+use engine_api::{Reclaim, Reclaimed};
 use engine_shared::free_space::FileSystem;
 use quorate_ctl::size;
 
@@ -40,32 +40,47 @@ fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
         ));
     }
     let failed = |error| opened.failed(error);
-    let (engine, disk) = (&*opened.engine, FileSystem::of(&opened.dir).ok());
-    let room = disk.filter(|disk| disk.size_bytes > 0).map(|disk| disk.free_bytes);
-    let estimate = engine.size().and_then(|size| defrag::estimate(engine, size)).map_err(failed)?;
-    let shrink = |InPlace { erases, .. }| {
-        if disk.is_some_and(|it| it.is_copy_on_write || it.free_bytes < STEPS_BYTES) {
-            free_reserve(dir)?;
+    let engine = &*opened.engine;
+    let disk = || FileSystem::of(&opened.dir).ok();
+    // Returns `None` if an engine that can shrink in place has no room for the copy.
+    let copy = || {
+        let room = disk().filter(|disk| disk.size_bytes > 0).map(|disk| disk.free_bytes);
+        let can_shrink = engine.in_place().is_some();
+        if can_shrink && !defrag::estimate(engine, engine.size()?)?.copy_fits(room) {
+            return Ok(None);
         }
-        let rest = if erases { String::new() } else { format!("; {}", defrag::NOT_ERASED) };
-        Ok::<_, OfflineError>((engine.shrink(true), format!(", in place{rest}")))
-    };
-    let (reclaimed, note) = match engine.in_place() {
-        Some(in_place) if !estimate.copy_fits(room) => shrink(in_place)?,
-        in_place => match (engine.reclaim_alone(), in_place) {
+        match engine.reclaim_alone() {
             // The estimate was too low.
-            (Err(error), Some(in_place)) if defrag::lacks_room(&error) => shrink(in_place)?,
-            (copied, _) => (copied, String::new()),
-        },
+            Err(error) if can_shrink && defrag::lacks_room(&error) => Ok(None),
+            copied => copied.map(Some),
+        }
     };
-    let Reclaimed { before, after } = reclaimed.map_err(failed)?;
+    let sizes = |Reclaimed { before, after }| format!("{}, {} before", size(after), size(before));
+    let done = match copy().map_err(failed)? {
+        Some(copied) => sizes(copied),
+        None => {
+            if disk().is_some_and(|it| it.is_copy_on_write || it.free_bytes < STEPS_BYTES) {
+                free_reserve(dir)?;
+            }
+            let shrunk = engine.shrink(true).map_err(failed)?;
+            if engine.in_place().is_some_and(|it| it.erases) {
+                format!("{}, in place", sizes(shrunk))
+            } else if let Some(Reclaimed { after, .. }) = copy().map_err(failed)? {
+                sizes(Reclaimed { after, ..shrunk })
+            } else {
+                return Err(UtlError::Refused(format!(
+                    "{}: {}",
+                    sizes(shrunk),
+                    defrag::NOT_ERASED
+                )));
+            }
+        }
+    };
     // The message starts as etcdutl's does, because scripts wait for that text.
     Ok(format!(
-        "finished defragmenting directory {} (engine {}): {}, {} before{note}",
+        "finished defragmenting directory {} (engine {}): {done}",
         dir.display(),
-        opened.name,
-        size(after),
-        size(before)
+        opened.name
     ))
 }
 

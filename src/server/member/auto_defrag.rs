@@ -41,8 +41,10 @@ impl Member {
                     "defragmenting, because much of the file is free or the disk is full (--auto-defrag)"
                 );
                 // `defragment` logs a failure. A copy that is refused for lack of room is no run.
-                let failure =
-                    self.defragment_after_compaction().await.err().map(|status| status.code());
+                let failure = self.defragment_after_compaction().await.err();
+                // This run is about space alone.
+                let failure = failure.filter(|it| it.message() != defrag::NOT_ERASED);
+                let failure = failure.map(|status| status.code());
                 if (failure != Some(tonic::Code::ResourceExhausted) || sample.shrinks_in_place)
                     && let Some(after) = self.sample_space()
                 {

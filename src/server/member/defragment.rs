@@ -5,7 +5,8 @@
 //! favour of requests, but speeds up over time to finish before etcdctl times out. A shutdown, a
 //! snapshot install or a disk that fills cancels it.
 //!
-//! If the disk has no room for the copy, an engine that can do so shrinks in place.
+//! If the disk has no room for the copy, an engine that can do so shrinks in place. If that leaves
+//! deleted values in the files, the copy is tried again, and the call fails if it still lacks room.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
@@ -146,9 +147,19 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     let lacks_room = |it: &Status| it.code() == Code::ResourceExhausted || it.message() == REVOKED;
     if ended.as_ref().is_err_and(lacks_room) && member.published().engine.in_place().is_some() {
         ended = attempt(&member, Method::InPlace).await;
+        if ended.is_ok() && member.published().engine.in_place().is_some_and(|it| !it.erases) {
+            let not_erased = |it| {
+                if lacks_room(&it) { Status::resource_exhausted(defrag::NOT_ERASED) } else { it }
+            };
+            ended = attempt(&member, Method::Copy).await.map_err(not_erased);
+        }
     }
-    if let Err(status) = &ended {
-        tracing::warn!(error = status.message(), "failed to defragment");
+    match &ended {
+        Err(status) if status.message() == defrag::NOT_ERASED => {
+            tracing::warn!("{}", defrag::NOT_ERASED);
+        }
+        Err(status) => tracing::warn!(error = status.message(), "failed to defragment"),
+        Ok(()) => {}
     }
     drop(running);
     end.send_replace(Some(ended));
@@ -302,9 +313,5 @@ fn run(member: &Member, method: Method) -> Result<(), Status> {
 
 fn shrink(engine: &dyn Engine) -> Result<Reclaimed, EngineError> {
     tracing::info!("shrinking the files in place, because the disk has no room for a copy");
-    let reclaimed = engine.shrink(false)?;
-    if engine.in_place().is_some_and(|it| !it.erases) {
-        tracing::warn!("{}", defrag::NOT_ERASED);
-    }
-    Ok(reclaimed)
+    engine.shrink(false)
 }

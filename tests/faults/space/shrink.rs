@@ -6,7 +6,7 @@
 
 use std::env;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Command, Output};
 use std::time::{Duration, Instant};
 
 use quorate_proto::etcdserverpb as pb;
@@ -25,6 +25,27 @@ use crate::kit::{peers, raw};
 
 const MIB: u64 = 1 << 20;
 
+/// The start of each value that gets deleted.
+const SECRET: &[u8] = b"a deleted secret";
+const ONLY_SHRUNK: &str = "the files were shrunk in place, but deleted values may remain";
+
+/// Asserts that a defragmentation has finished on each member, or has at least shrunk its files.
+pub(super) fn assert_has_returned_space(output: &Output) {
+    let errors = String::from_utf8_lossy(&output.stderr);
+    let failures = Vec::from_iter(errors.lines().filter(|it| it.contains("Failed to defragment")));
+    assert!(failures.iter().all(|line| line.contains(ONLY_SHRUNK)), "{output:?}");
+    assert_eq!(output.status.success(), failures.is_empty(), "{output:?}");
+}
+
+/// Whether the engine's files have a deleted value.
+fn has_secret(cluster: &Cluster) -> bool {
+    let member = cluster.members[0].data.join("member");
+    let redb = std::fs::read_dir(member.join("engine-redb")).into_iter().flatten();
+    let files = redb.map(|file| file.unwrap().path()).chain([member.join("snap/db")]);
+    let mut contents = files.filter_map(|file| std::fs::read(file).ok());
+    contents.any(|bytes| memchr::memmem::find(&bytes, SECRET).is_some())
+}
+
 /// Runs `utl defrag` on a member, which is stopped for that. Returns what it has printed.
 pub(super) async fn defragment_offline(cluster: &mut Cluster, node: usize) -> String {
     cluster.terminate(node).await;
@@ -35,7 +56,7 @@ async fn defragment_and_start(cluster: &mut Cluster, node: usize) -> String {
     let mut command = Command::new(binary());
     command.args(["utl", "defrag", "--data-dir"]).arg(&cluster.members[node].data);
     let output = launcher::run(command, "");
-    assert!(output.status.success(), "{output:?}");
+    assert_has_returned_space(&output);
     cluster.run(node);
     cluster.wait_serving(node).await;
     String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
@@ -49,24 +70,31 @@ async fn size(cluster: &Cluster) -> u64 {
 async fn fill_and_halve(cluster: &Cluster, bytes: u64, value_bytes: usize) {
     let (client, mut random, mut keys) = (cluster.client(0), Random::new(1), 0);
     let txn = async |success| client.txn(pb::TxnRequest { success, ..Default::default() }).await;
+    let mut doomed = Vec::new();
     while size(cluster).await < bytes {
         let put = |n| {
-            let put = raw::put(format!("/{n:08}").as_bytes(), random.bytes(value_bytes));
+            let mut value = random.bytes(value_bytes);
+            doomed.push(random.one_in(2));
+            if doomed[n] {
+                value[..SECRET.len()].copy_from_slice(SECRET);
+            }
+            let put = raw::put(format!("/{n:08}").as_bytes(), value);
             op::any(pb::request_op::Request::RequestPut(put))
         };
         txn((keys..keys + 128).map(put).collect()).await.unwrap();
         keys += 128;
     }
     for first in (0..keys).step_by(128) {
-        let gone = (first..first + 128).filter(|_| random.one_in(2));
+        let gone = (first..first + 128).filter(|n| doomed[*n]);
         txn(gone.map(|n| op::delete(&format!("/{n:08}"), "", false)).collect()).await.unwrap();
     }
     let revision = client.revision().await.unwrap();
     must(&cluster.client_ports(), &format!("compaction --physical {revision}"));
 }
 
-/// Defragments while a client writes. Returns the time that took, and the p99 of the writes.
-async fn defragment_under_writes(cluster: &Cluster) -> (Duration, Duration) {
+/// Defragments while a client writes. Returns whether that has succeeded, the time that it took,
+/// and the p99 of the writes.
+async fn defragment_under_writes(cluster: &Cluster) -> (bool, Duration, Duration) {
     let (mut client, began, mut times) = (cluster.client(0), Instant::now(), Vec::new());
     let write = async {
         loop {
@@ -76,12 +104,17 @@ async fn defragment_under_writes(cluster: &Cluster) -> (Duration, Duration) {
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     };
-    tokio::select! {
-        done = client.maintenance.defragment(pb::DefragmentRequest {}) => drop(done.unwrap()),
-        () = write => {}
-    }
+    let failure = tokio::select! {
+        done = client.maintenance.defragment(pb::DefragmentRequest {}) => done.err(),
+        () = write => None,
+    };
+    assert!(failure.as_ref().is_none_or(|it| it.message().contains(ONLY_SHRUNK)), "{failure:?}");
     times.sort();
-    (began.elapsed(), times.get(times.len() * 99 / 100).copied().unwrap_or_default())
+    (
+        failure.is_none(),
+        began.elapsed(),
+        times.get(times.len() * 99 / 100).copied().unwrap_or_default(),
+    )
 }
 
 /// Restarts the member with `binary`, which has to find this `hash` at `revision`.
@@ -121,19 +154,21 @@ async fn shrinks(engine: &str, value_bytes: usize) {
     .await;
 
     let promised = metric(&cluster, 0, "quorate_disk_returnable_bytes").await;
-    let (took, p99) = defragment_under_writes(&cluster).await;
+    assert!(has_secret(&cluster));
+    let (has_finished, took, p99) = defragment_under_writes(&cluster).await;
+    assert!(if has_finished { !has_secret(&cluster) } else { engine == "redb" });
     let returned = full.saturating_sub(size(&cluster).await) + MIB;
     assert!((0.0..1.1 * returned as f64).contains(&promised), "{promised} for {returned} bytes");
     let log = cluster.members[0].log_text();
     assert!(log.contains("shrinking the files in place"), "{log}");
-    assert_eq!(log.contains("deleted values may remain"), engine == "redb");
+    assert_eq!(log.contains(ONLY_SHRUNK), !has_finished);
     let began = Instant::now();
     if engine == "redb" && value_bytes < 2000 {
         // A member that stops removes its spare WAL segment.
         cluster.terminate(0).await;
         take_space(&data.join("other"), left / 2);
         let printed = defragment_and_start(&mut cluster, 0).await;
-        assert!(printed.contains("in place; deleted values"), "{printed}");
+        assert!(printed.contains(ONLY_SHRUNK) || !has_secret(&cluster), "{printed}");
     }
     let (shrunk, offline) = (size(&cluster).await, began.elapsed());
     assert!(available(&data) > free / 2 + (full - shrunk) / 2, "the disk has not got it back");
@@ -151,6 +186,7 @@ async fn shrinks(engine: &str, value_bytes: usize) {
     }
     restart_as(&mut cluster, None, revision, hash).await;
     assert!(!defragment_offline(&mut cluster, 0).await.contains("in place"));
+    assert!(!has_secret(&cluster));
     let copied = size(&cluster).await;
     let [full, shrunk, copied] = [full, shrunk, copied].map(|bytes| bytes as f64 / MIB as f64);
     println!(

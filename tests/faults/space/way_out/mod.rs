@@ -18,8 +18,9 @@ use seeded::{Random, env_number};
 
 use self::case::{Case, FOLDERS, FileSystem, Filler, Filling, is_refusal};
 use self::operator::Operator;
+use super::shrink::assert_has_returned_space;
 use super::take_space;
-use crate::features::migration::must;
+use crate::features::migration::{ctl, must};
 use crate::kit::deadlines::LONG_TTL;
 use crate::kit::process::may_run_as;
 use crate::kit::rig::client::Client;
@@ -157,7 +158,7 @@ async fn send_snapshots(cluster: &mut Cluster) {
     under_writes(cluster.client(0), saved).await;
     if cluster.members.len() > 1 {
         // The alarm ends once a quorum has room, and the last member may not have had its turn.
-        must(&cluster.client_ports(), "defrag --cluster");
+        assert_has_returned_space(&ctl(&cluster.client_ports(), "defrag --cluster", ""));
         cluster.terminate(2).await;
         std::fs::remove_dir_all(&cluster.members[2].data).unwrap();
         for donor in [0, 1] {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::OTHER_FILE;
 use super::case::{FOLDERS, is_refusal, prefix};
-use crate::faults::space::shrink::defragment_offline;
+use crate::faults::space::shrink::{assert_has_returned_space, defragment_offline};
 use crate::features::migration::doctor::doctor;
 use crate::features::migration::{ctl, must};
 use crate::kit::rig::cluster::Cluster;
@@ -113,7 +113,11 @@ impl Operator {
             let line = Vec::from_iter(words.iter().filter(is_own).cloned()).join(" ");
             // Each member's alarm has the same commands.
             if !lines.contains(&line) {
-                must(&ports, &line);
+                if line.starts_with("defrag") {
+                    assert_has_returned_space(&ctl(&ports, &line, ""));
+                } else {
+                    must(&ports, &line);
+                }
                 lines.push(line);
             }
         }
