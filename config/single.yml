@@ -507,6 +507,9 @@ quorate:
   # Serve the web console at /console/. If this is not set, it is on only if all listen URLs are loopback addresses or
   # unix sockets. Risk: without authentication, everybody who reaches a client address can edit keys in a browser.
   # enable-console: true
+  # Let visitors of the console act as the user that their client certificate names (docs/console.md).
+  # Risk: with true, all visitors behind a reverse proxy may have the rights of the proxy's certificate.
+  console-allow-cert-common-name: false
 
   # Threads that serve the connections of clients, at most 256. 0: one less than there are CPUs, from 1 to 8.
   # A thread for each CPU raises read throughput. Risk: writes then have a higher latency, and take more CPU time.

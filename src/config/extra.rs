@@ -25,6 +25,8 @@ pub struct Extra {
     pub(crate) backup_check_interval_text: String,
     /// The bytes per day that the checks may download to verify checksums.
     pub backup_check_bytes: u64,
+    /// Whether a visitor of the console acts as the user that its connection's certificate names.
+    pub console_allow_cert_common_name: bool,
     /// How far `--force-new-cluster` raises the revision. 0 selects the default, unless a flag, a
     /// variable or a key has set it.
     pub force_new_cluster_bump_amount: u64,
@@ -99,6 +101,7 @@ impl Default for Extra {
             backup_check_interval: Duration::from_hours(1),
             backup_check_interval_text: "1h".to_owned(),
             backup_check_bytes: 4 << 30,
+            console_allow_cert_common_name: false,
             force_new_cluster_bump_amount: 0,
             founding_record: String::new(),
             hold_cluster_version: false,

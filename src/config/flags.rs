@@ -416,6 +416,7 @@ pub const FLAGS: &[Flag] = &[
     flag("proxy-allow-cert-common-name", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().proxy_allow_cert_common_name), "Let gRPC clients of --proxy act as the user that the proxy's certificate names. Whoever reaches the proxy then has that user's rights."),
     flag("founding-record", Group::Own, Key::Same, |c| Slot::Text(&mut c.extra_mut().founding_record), "In a pod: the name of a ConfigMap in which the members record that their cluster is founded. While it exists, no member founds one. Empty: no record."),
     flag("status-without-login", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().status_without_login), "Serve the status to any client while authentication is on, as older releases of etcd do. It shows the version, the leader, the revision, the sizes and the alarms."),
+    flag("console-allow-cert-common-name", Group::Own, Key::Same, |c| Slot::Bool(&mut c.extra_mut().console_allow_cert_common_name), "Let visitors of the console act as the user that their client certificate names, without a login. Behind a reverse proxy, that is the certificate of the proxy."),
 ];
 
 #[cfg(test)]

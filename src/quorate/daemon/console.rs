@@ -89,6 +89,8 @@ struct MemberHost {
     /// Whether this member requires client certificates. If so, the other members most likely do
     /// too, and would log a failed handshake each time the console polls them.
     demands_certificates: bool,
+    /// Whether a client certificate names the visitor.
+    trusts_common_name: bool,
     /// Created on the first visit, because they load the system's CA certificates.
     dialers: OnceLock<(Dialer, Arc<Connections>)>,
 }
@@ -106,6 +108,7 @@ impl MemberHost {
             whitelist: Some(listed).filter(|names| !names.is_empty() && !names.contains("*")),
             demands_certificates: tls.client_cert_auth
                 || !tls.trusted_ca_file.as_os_str().is_empty(),
+            trusts_common_name: config.extra().console_allow_cert_common_name,
             dialers: OnceLock::new(),
         }
     }
@@ -151,8 +154,9 @@ impl Host for MemberHost {
 
     fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor {
         let mut connection = head.extensions.clone();
-        // A reverse proxy's client certificate does not identify the visitors behind it.
-        if PROXIED.iter().any(|name| head.headers.contains_key(*name)) {
+        // A reverse proxy's client certificate does not identify the visitors behind it, and a
+        // proxy need not show itself.
+        if !self.trusts_common_name || PROXIED.iter().any(|name| head.headers.contains_key(*name)) {
             connection.remove::<ClientCert>();
         }
         let user = connection.get::<ClientCert>().and_then(|cert| cert.common_name.clone());

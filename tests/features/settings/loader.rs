@@ -332,6 +332,18 @@ fn the_member_list_is_opened_by_flag_variable_or_key() {
 }
 
 #[test]
+fn the_console_takes_certificates_by_flag_variable_or_key() {
+    assert!(!flags(&[]).extra().console_allow_cert_common_name);
+    for config in [
+        flags(&["--console-allow-cert-common-name"]),
+        served(load(&[], &[("QUORATE_CONSOLE_ALLOW_CERT_COMMON_NAME", "true")])).0,
+        served(file("quorate: {console-allow-cert-common-name: true}")).0,
+    ] {
+        assert!(config.extra().console_allow_cert_common_name);
+    }
+}
+
+#[test]
 fn limits_and_the_check_of_watches_are_set_by_flag_variable_or_key() {
     let of = |config: Config| (config.extra().limits_file.clone(), config.extra().recheck_watches);
     assert_eq!(of(flags(&[])), ("".into(), true));
@@ -694,7 +706,8 @@ fn a_file_with_wrong_values_is_refused_by_key() {
              backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
              auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
              allow-new-cluster, limits-file, recheck-watches, under-deployer, \
-             member-list-without-login, proxy-allow-cert-common-name, founding-record, status-without-login)",
+             member-list-without-login, proxy-allow-cert-common-name, founding-record, status-without-login, \
+             console-allow-cert-common-name)",
         ),
         ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (
