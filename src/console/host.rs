@@ -6,7 +6,8 @@ use futures_util::future::BoxFuture;
 use http::HeaderValue;
 use http::request::Parts;
 use http::uri::Authority;
-use quorate_health::Access;
+use quorate_client::Client;
+use quorate_health::{Access, Error};
 
 use crate::backup::Backup;
 
@@ -20,6 +21,12 @@ pub trait Host: Send + Sync {
 
     /// Returns the visitor who sent a request. `token` is from a login on the page.
     fn visitor(&self, head: &Parts, token: Option<HeaderValue>) -> Visitor;
+
+    /// Returns the client through which a visitor logs in. It must not depend on a password of the
+    /// host, which may have changed.
+    fn login_client(&self, head: &Parts) -> Result<Client, Error> {
+        Ok(self.visitor(head, None).access.client)
+    }
 
     /// Reserves capacity for a WebSocket, or returns `None` if there is none. The future completes
     /// when the socket has to close, and holds the reservation until it is dropped.

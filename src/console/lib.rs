@@ -1,7 +1,7 @@
 //! The web console: its page, and the API that the page calls. docs/console.md is the manual.
 //!
 //! Two [`Host`]s serve the console: `quorate console` ([`standalone`]), and a member. The console
-//! has no privileges or sessions of its own. It turns each request into v3 API calls with the
+//! has no privileges of its own. It turns each request into v3 API calls with the
 //! [`Visitor`]'s credentials, and the cluster authorises them.
 
 #![forbid(unsafe_code)]

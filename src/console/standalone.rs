@@ -20,8 +20,8 @@ use hyper::body::Incoming;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioIo, TokioTimer};
-use quorate_client::{Endpoint, Options, spawn};
-use quorate_health::Target;
+use quorate_client::{Client, Dialer, Endpoint, Options, spawn};
+use quorate_health::{Code, Error, Target};
 use quorate_net::drain_body::DrainOnDrop;
 use tokio::net::TcpListener;
 
@@ -81,6 +81,12 @@ impl Host for Command {
             has_password: options.credentials.is_some(),
             backup: self.backup.clone(),
         }
+    }
+
+    fn login_client(&self, _: &Parts) -> Result<Client, Error> {
+        let options = Options { credentials: None, ..self.target.options().clone() };
+        let dialer = Dialer::new(options).map_err(|error| Error::new(Code::Failed, error))?;
+        Ok(Client::new(dialer, self.target.endpoints().to_vec()))
     }
 
     fn hold_socket(&self, _: &Parts) -> Option<BoxFuture<'static, ()>> {

@@ -31,6 +31,8 @@ pub struct Error {
     pub code: Code,
     pub message: String,
     pub hint: Option<String>,
+    /// Whether the request is a write that may have been applied nevertheless.
+    pub uncertain: bool,
     #[serde(skip)]
     pub status: StatusCode,
     #[serde(skip)]
@@ -52,7 +54,9 @@ fn advice(error: ServerError) -> Option<(Code, &'static str)> {
     use ServerError::*;
     Some(match error {
         UserEmpty => (Code::Login, "Log in."),
-        InvalidAuthToken => (Code::Login, "The session has expired. Log in again."),
+        InvalidAuthToken => {
+            (Code::Login, "The session has expired, or the user or its password has changed.")
+        }
         AuthOldRevision => (Code::Login, "Users or roles have changed. Log in again."),
         AuthFailed | NoPasswordUser => (Code::Login, "Check the user name and the password."),
         AuthNotEnabled => (Code::Invalid, "No login is needed. Reload the page."),
@@ -83,7 +87,8 @@ impl Error {
             Code::Failed => StatusCode::INTERNAL_SERVER_ERROR,
         };
         let message = message.to_string();
-        Error { code, message, hint: None, status, server_error: None, is_from_proxy: false }
+        let (uncertain, is_from_proxy) = (false, false);
+        Error { code, message, hint: None, uncertain, status, server_error: None, is_from_proxy }
     }
 
     /// Creates the error for an endpoint that lists proxies in place of the members.
@@ -129,6 +134,11 @@ impl Error {
 
     pub fn hint(self, hint: impl Into<String>) -> Self {
         Error { hint: Some(hint.into()), ..self }
+    }
+
+    /// Marks the error of a write whose outcome is unknown.
+    pub fn uncertain(self) -> Self {
+        Error { uncertain: true, ..self }
     }
 
     /// Overrides the HTTP status that the code implies.

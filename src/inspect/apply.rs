@@ -95,7 +95,7 @@ fn is_too_large(error: &CallError) -> bool {
 
 /// Whether the error proves that the transaction was not applied. "database space exceeded" does
 /// not, because etcd may apply the write that crosses its quota.
-pub(crate) fn is_refusal(error: &CallError) -> bool {
+pub fn is_refusal(error: &CallError) -> bool {
     error.is_before_execution()
         || is_too_large(error)
         || error.is_of_limit()

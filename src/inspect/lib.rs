@@ -42,6 +42,7 @@ use prost::Message;
 use quorate_client::{Client, Method, methods};
 use quorate_proto::etcdserverpb::{RangeRequest, RangeResponse};
 
+pub use apply::is_refusal;
 pub use diff::Saved;
 pub use error::Error;
 pub use schedule::{ByteLimit, Fit, Misfit, Schedule};

@@ -154,8 +154,10 @@ pub async fn diff(visitor: &Visitor, request: DiffRequest) -> Result<Value, Erro
     let mut asked =
         inspect::DiffRequest { keys, from, to: request.to.0, limit: 1000, ..Default::default() };
     let (inspector, mut counts, mut changes) = (visitor.access.inspector(), [0_u64; 3], Vec::new());
+    let mut restricted = false;
     loop {
         let page = inspector.diff(&asked, saved.as_ref()).await?;
+        restricted |= page.restricted;
         for change in page.changes {
             let (kind, [old, new]) = (kind(&change), sizes(&change));
             counts[kind] += 1;
@@ -175,5 +177,6 @@ pub async fn diff(visitor: &Visitor, request: DiffRequest) -> Result<Value, Erro
         "changed": changed,
         "deleted": deleted,
         "changes": changes,
+        "restricted": restricted,
     }))
 }

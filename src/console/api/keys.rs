@@ -1,8 +1,9 @@
 //! The routes that read, write and delete single keys.
 
 use bytes::Bytes;
-use quorate_client::methods;
-use quorate_inspect::{Keys, kubernetes};
+use quorate_client::{ServerError, methods};
+use quorate_health::leader::explain;
+use quorate_inspect::{Keys, is_refusal, kubernetes};
 use quorate_proto::KeyValue;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::{self as pb, request_op::Request as Op};
@@ -39,7 +40,7 @@ pub fn entry(row: KeyValue) -> Value {
 }
 
 /// Reads a key at `revision`, and also returns the store's current revision.
-async fn read(
+pub async fn read(
     visitor: &Visitor,
     key: Bytes,
     revision: i64,
@@ -110,27 +111,39 @@ async fn write(visitor: &Visitor, key: Bytes, seen: i64, op: Op) -> Result<Value
         _ => Error::new(Code::Changed, format!("the key has changed since revision {seen}"))
             .hint("Nothing was written. Load the key again."),
     };
-    let (row, _) = read(visitor, key.clone(), 0).await?;
-    if row.as_ref().map_or(0, |row| row.mod_revision) != seen {
+    let row = match read(visitor, key.clone(), 0).await {
+        Ok((row, _)) => row,
+        Err(error) => return Err(explain(&visitor.access, error).await),
+    };
+    let is_seen = |row: &Option<KeyValue>| row.as_ref().map_or(0, |row| row.mod_revision) == seen;
+    if !is_seen(&row) {
         return Err(changed());
     }
     row.map_or(Ok(()), |row| refuse_kubernetes(&key, &row.value))?;
     let guard = pb::Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
-        key,
+        key: key.clone(),
         target_union: Some(TargetUnion::ModRevision(seen)),
         ..Default::default()
     };
     let success = vec![pb::RequestOp { request: Some(op) }];
     let txn = pb::TxnRequest { compare: vec![guard], success, failure: Vec::new() };
-    let reply =
-        visitor.access.client.call(methods::TXN, &txn).await.map_err(|failed| {
-            match failed.error.is_of_endpoint() && !failed.error.is_before_execution() {
-                true => Error::from(failed).hint("It may have been written. Load the key again."),
-                false => Error::from(failed),
-            }
-        })?;
+    let reply = match visitor.access.client.call(methods::TXN, &txn).await {
+        Ok(reply) => reply,
+        Err(failed) if is_refusal(&failed.error) => return Err(failed.into()),
+        // etcd may apply the write that crosses its quota, so a read has to decide.
+        Err(failed)
+            if failed.error.is(ServerError::NoSpace)
+                && read(visitor, key, 0).await.is_ok_and(|(row, _)| is_seen(&row)) =>
+        {
+            return Err(failed.into());
+        }
+        Err(failed) => {
+            let error = Error::from(failed).hint("It may have been written. Load the key again.");
+            return Err(error.uncertain());
+        }
+    };
     if !reply.succeeded {
         return Err(changed());
     }

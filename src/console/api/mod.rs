@@ -3,11 +3,13 @@
 mod history;
 mod keys;
 mod leases;
+mod logouts;
 mod plan_store;
 mod plans;
 mod session;
 mod shares;
 mod sockets;
+mod space;
 mod tokens;
 mod top;
 mod tree;
@@ -25,6 +27,7 @@ use http::request::Parts;
 use http::{HeaderValue, Method, StatusCode};
 use http_body_util::{BodyExt, LengthLimitError, Limited};
 use hyper::body::Body;
+use quorate_client::ServerError;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
@@ -44,8 +47,8 @@ const REQUESTS_MAX: usize = 16;
 const REQUESTS_PER_USER: usize = 6;
 /// The share of all requests without a known user together.
 const REQUESTS_WITHOUT_USER: usize = 8;
-/// The maximum number of concurrent requests that lead to a login. They have places of their own,
-/// so that no other request can keep a user from logging in.
+/// The maximum number of concurrent requests for a login or a logout. They have places of their
+/// own, so that no other request can keep a user from either.
 const LOGINS_MAX: usize = 8;
 /// The maximum body size of such a request, which is read before it gets a place.
 const LOGIN_BODY_MAX: usize = 16 << 10;
@@ -99,7 +102,8 @@ impl Api {
         check_form(&head)?;
         let token = head.headers.get(AUTHORIZATION).and_then(bearer);
         let (mut visitor, owner) = self.tokens.visitor(&*self.host, &head, token)?;
-        let is_login = route == "login" || (route == "session" && owner == Owner::Nobody);
+        let is_login =
+            matches!(route, "login" | "logout") || (route == "session" && owner == Owner::Nobody);
         let (_place, body) = if is_login {
             let body = read(body, LOGIN_BODY_MAX).await?;
             (place(&self.logins, &Owner::Nobody).await?, body)
@@ -111,14 +115,36 @@ impl Api {
         let local = route.strip_prefix("local/").filter(|route| LOCAL_ROUTES.contains(route));
         visitor.access.serializable = local.is_some();
         let plans = self.plans.of(owner);
-        match dispatch(local.unwrap_or(route), &self.tokens, &plans, &visitor, &body)?.await {
-            // A write keeps its original error, which matters more because it says whether the
-            // write may have been applied.
-            Err(error) if !matches!(route, "put" | "delete") => {
+        let reply = match route {
+            "login" => run(&body, |request| {
+                session::login(&self.tokens, self.host.login_client(&head), request)
+            }),
+            "logout" => run(&body, async |json::Empty {}| {
+                self.tokens.log_out(&visitor, &plans.owner);
+                Ok(serde_json::json!({}))
+            }),
+            _ => dispatch(local.unwrap_or(route), &plans, &visitor, &body),
+        };
+        match reply?.await {
+            // A write explains its own errors, because they say whether it may have been applied.
+            Err(error) if matches!(route, "put" | "delete") => Err(with_cause(error)),
+            Err(error) => {
+                let error = if route == "login" { error } else { with_cause(error) };
                 Err(quorate_health::leader::explain(&visitor.access, error).await)
             }
             reply => reply,
         }
+    }
+}
+
+/// Outside of a login, only the password with which the command was started can be wrong.
+fn with_cause(error: Error) -> Error {
+    match error.is(ServerError::AuthFailed) {
+        true => error.hint(
+            "The password that `quorate console` was started with is no longer valid. Log in \
+             here, or start the command again.",
+        ),
+        false => error,
     }
 }
 
@@ -130,20 +156,18 @@ async fn place(pool: &Pool, owner: &Owner) -> Result<Place, Error> {
 
 fn dispatch<'a>(
     route: &str,
-    tokens: &'a Tokens,
     store: &'a Plans,
     visitor: &'a Visitor,
     body: &[u8],
 ) -> Result<Reply<'a>, Error> {
     match route {
         "session" => run(body, |request| session::session(visitor, request)),
-        "login" => run(body, |request| session::login(tokens, visitor, request)),
         "cluster" => run(body, |json::Empty {}| quorate_health::overview(&visitor.access)),
         "top" => run(body, |request| top::top(&visitor.access, request)),
         "limits" => run(body, |json::Empty {}| quorate_health::limits::overview(&visitor.access)),
         "ls" => run(body, |request| tree::ls(visitor, request)),
         "search" => run(body, |request| tree::search(visitor, request)),
-        "du" => run(body, |request| tree::du(visitor, request)),
+        "du" => run(body, |request| space::du(visitor, request)),
         "get" => run(body, |request| keys::get(visitor, request)),
         "put" => run(body, |request| keys::put(visitor, request)),
         "delete" => run(body, |request| keys::delete(visitor, request)),

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures_util::{StreamExt, stream};
 use quorate_inspect::{
     self as inspect, Change, Keys, Outcome, Plan, PlanOptions, Reason, Risk, Selection,
 };
@@ -11,8 +12,9 @@ use quorate_proto::KeyValue;
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
+use super::CALLS_AT_ONCE;
 use super::history::{Source, backup, kind, saved, sizes};
-use super::keys::{entry, selected};
+use super::keys::{entry, read, selected};
 use super::plan_store::Plans;
 use crate::error::{Code, Error};
 use crate::host::Visitor;
@@ -319,7 +321,8 @@ pub async fn apply(
         return Err(Error::invalid(DELETES_OBJECTS)
             .hint("Use kubectl, untick them, or agree to delete them."));
     }
-    let outcome = visitor.access.inspector().apply(&plan, |_| true).await;
+    let mut outcome = visitor.access.inspector().apply(&plan, |_| true).await;
+    credit_earlier_attempts(visitor, &plan, &mut outcome).await;
     let rest = Plan::clone(&whole).rest(&plan, &outcome);
     let rest = if rest.changes.is_empty() && rest.conflicts.is_empty() {
         store.remove(&request.plan);
@@ -328,6 +331,38 @@ pub async fn apply(
         Some(keep_changed(store, &request.plan, rest))
     };
     Ok(reported(&plan, outcome, rest))
+}
+
+/// Counts the conflicts that are as the plan wants them as written. A kept plan can be applied again
+/// after an attempt whose answer was lost, and the writes of that attempt then fail the guards.
+async fn credit_earlier_attempts(visitor: &Visitor, plan: &Plan, outcome: &mut Outcome) {
+    let as_planned = |key: Bytes| async move {
+        let check = async {
+            let Some(change) = plan.change(&key) else { return Ok(None) };
+            let wanted = plan.load(change)?.after.map(|it| (it.value, it.lease));
+            let found = read(visitor, key.clone(), 0).await?.0.map(|it| (it.value, it.lease));
+            Ok::<_, Error>((found == wanted).then(|| kind(change)))
+        };
+        (check.await, key)
+    };
+    let mut conflicts = std::mem::take(&mut outcome.conflicts);
+    let mut checks = stream::iter(conflicts.clone()).map(as_planned).buffered(CALLS_AT_ONCE);
+    let mut checked = 0;
+    while let Some((found, key)) = checks.next().await {
+        match found {
+            Ok(None) => outcome.conflicts.push(key),
+            Ok(Some(kind)) => {
+                outcome.applied += 1;
+                *[&mut outcome.created, &mut outcome.updated, &mut outcome.deleted][kind] += 1;
+            }
+            Err(error) => {
+                outcome.uncertain.extend(conflicts.drain(checked..));
+                outcome.error.get_or_insert(error.message);
+                break;
+            }
+        }
+        checked += 1;
+    }
 }
 
 /// Returns the outcome of a plan as the page shows it.

@@ -1,6 +1,6 @@
 //! Identifies the visitor, and handles logins.
 
-use quorate_client::{ServerError, methods};
+use quorate_client::{Client, ServerError, methods};
 use quorate_health::Mode;
 use quorate_health::leader::is_leaderless;
 use quorate_proto::etcdserverpb as pb;
@@ -11,6 +11,7 @@ use super::tokens::Tokens;
 use super::users::{Permission, ROOT, permissions_of, roles_of};
 use crate::error::{Code, Error};
 use crate::host::Visitor;
+use crate::json::Id;
 
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -23,6 +24,8 @@ pub struct SessionRequest {
 #[serde(rename_all = "camelCase")]
 pub struct Session {
     mode: Mode,
+    /// The member that serves the page.
+    member: Option<Id>,
     version: &'static str,
     auth_enabled: bool,
     needs_login: bool,
@@ -47,7 +50,10 @@ enum Standing {
 pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Session, Error> {
     let user =
         visitor.access.user.clone().or(request.user.filter(|_| visitor.access.token.is_some()));
-    let standing = match standing(visitor, user.as_deref()).await {
+    let status = visitor.access.client.call(methods::STATUS, &pb::StatusRequest {}).await;
+    let member = status.as_ref().ok().and_then(|status| Id::some(status.header?.member_id));
+    let standing = async { standing(visitor, user.as_deref(), status?.leader != 0).await };
+    let standing = match standing.await {
         Err(error) if error.code == Code::Login => Standing::Stranger,
         // This happens with a client certificate that has no name.
         Err(error) if error.code == Code::Denied && user.is_none() => Standing::Stranger,
@@ -63,6 +69,7 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     let login_blocked = needs_login && is_leaderless(&visitor.access).await;
     Ok(Session {
         mode: visitor.access.mode,
+        member: member.filter(|_| visitor.access.mode == Mode::Member),
         version: env!("CARGO_PKG_VERSION"),
         auth_enabled: !matches!(standing, Standing::Open),
         needs_login,
@@ -79,12 +86,16 @@ pub async fn session(visitor: &Visitor, request: SessionRequest) -> Result<Sessi
     })
 }
 
-async fn standing(visitor: &Visitor, user: Option<&str>) -> Result<Standing, Error> {
+async fn standing(
+    visitor: &Visitor,
+    user: Option<&str>,
+    has_leader: bool,
+) -> Result<Standing, Error> {
     let client = &visitor.access.client;
     // Reading users needs a quorum, but the page has to open without one, when it is needed most.
     // So the access level is guessed. The guess only affects the UI, and the cluster still checks
     // each call.
-    if client.call(methods::STATUS, &pb::StatusRequest {}).await?.leader == 0 {
+    if !has_leader {
         return Ok(if user.is_some() { Standing::User(Vec::new()) } else { Standing::Open });
     }
     if !is_auth_enabled(visitor).await? {
@@ -153,10 +164,10 @@ pub struct LoginRequest {
 
 pub async fn login(
     tokens: &Tokens,
-    visitor: &Visitor,
+    client: Result<Client, Error>,
     LoginRequest { user, password }: LoginRequest,
 ) -> Result<Value, Error> {
     let request = pb::AuthenticateRequest { name: user, password };
-    let token = visitor.access.client.call(methods::AUTHENTICATE, &request).await?.token;
+    let token = client?.call(methods::AUTHENTICATE, &request).await?.token;
     Ok(json!({ "token": tokens.issue(&request.name, &token) }))
 }

@@ -12,6 +12,7 @@ use http::request::Parts;
 use quorate_client::ServerError;
 use quorate_health::user_of_jwt;
 
+use super::logouts::{Logouts, logged_out};
 use super::shares::Owner;
 use crate::error::{Code, Error};
 use crate::host::{Host, Visitor};
@@ -19,6 +20,7 @@ use crate::host::{Host, Visitor};
 #[derive(Clone)]
 pub struct Tokens {
     key: hmac::Key,
+    logouts: Logouts,
 }
 
 fn signed(name: &str, token: &str) -> String {
@@ -28,14 +30,32 @@ fn signed(name: &str, token: &str) -> String {
 impl Tokens {
     pub fn new() -> Self {
         let key = hmac::Key::generate(hmac::HMAC_SHA256, &SystemRandom::new());
-        Tokens { key: key.expect("the system gives random numbers") }
+        Tokens { key: key.expect("the system gives random numbers"), logouts: Logouts::default() }
     }
 
     /// Returns the page's token for a `user` who has just received `token` from the cluster.
     pub fn issue(&self, user: &str, token: &str) -> String {
+        // Two logins within a second can get the same signed token.
+        self.logouts.remove(token.as_bytes());
         let name = BASE64_URL_SAFE_NO_PAD.encode(user);
         let signature = hmac::sign(&self.key, signed(&name, token).as_bytes());
         format!("{name}.{}:{token}", BASE64_URL_SAFE_NO_PAD.encode(signature))
+    }
+
+    /// Ends the visitor's session, in every page that has its token.
+    pub fn log_out(&self, visitor: &Visitor, owner: &Owner) {
+        if let Some(token) = &visitor.access.token {
+            self.logouts.add(owner, token.as_bytes());
+        }
+    }
+
+    /// Completes when the visitor logs out.
+    pub async fn until_logout(&self, visitor: &Visitor) -> Error {
+        match &visitor.access.token {
+            Some(token) => self.logouts.wait_for(token.as_bytes()).await,
+            None => std::future::pending().await,
+        }
+        logged_out()
     }
 
     /// Returns the visitor who sent a request. `shown` is a token from [`Tokens::issue`], perhaps
@@ -60,6 +80,9 @@ impl Tokens {
         let token = token.ok_or_else(|| {
             Error::known(ServerError::InvalidAuthToken, Code::Login, "invalid auth token")
         })?;
+        if self.logouts.has(token.as_bytes()) {
+            return Err(logged_out());
+        }
         let name =
             BASE64_URL_SAFE_NO_PAD.decode(name).ok().and_then(|it| String::from_utf8(it).ok());
         let owner = name.clone().filter(|_| is_signed).map_or(Owner::Unnamed, Owner::User);

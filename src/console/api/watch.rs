@@ -7,7 +7,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{AbortHandle, Fuse, abortable};
+use futures_util::future::{AbortHandle, BoxFuture, Fuse, FusedFuture, abortable};
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, SinkExt, StreamExt};
 use http::Request;
@@ -16,9 +16,11 @@ use http_body_util::Full;
 use hyper::upgrade::{OnUpgrade, Upgraded};
 use hyper_util::rt::TokioIo;
 use quorate_client::{CallError, ServerError, methods, spawn};
+use quorate_health::Mode;
+use quorate_inspect::span::Span;
 use quorate_proto::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use serde::{Deserialize, Serialize};
-use tokio::sync::mpsc;
+use tokio::sync::{Notify, mpsc};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tokio_tungstenite::WebSocketStream;
 use tokio_tungstenite::tungstenite::Message;
@@ -45,7 +47,7 @@ const VALUE_MAX: usize = 1024;
 const BATCH_EVENTS: usize = 1000;
 const BATCH_BYTES: usize = 1 << 20;
 /// The pause after each message to the browser, and the additional pause per event in it.
-const PAUSE: Duration = Duration::from_millis(20);
+const PAUSE: Duration = Duration::from_millis(100);
 const PAUSE_PER_EVENT: Duration = Duration::from_millis(1);
 /// The time for the closing handshake.
 const CLOSING: Duration = Duration::from_secs(1);
@@ -54,7 +56,13 @@ const CLOSING: Duration = Duration::from_secs(1);
 #[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
 enum Command {
     Watch(Watch),
-    Cancel { id: u64 },
+    Cancel {
+        id: u64,
+    },
+    /// Asks for an [`Update::Current`].
+    Check {
+        id: u64,
+    },
 }
 
 #[derive(Deserialize)]
@@ -73,9 +81,39 @@ struct Watch {
 #[derive(Serialize)]
 #[serde(tag = "type", rename_all = "snake_case")]
 enum Update {
-    Watching { id: u64, revision: i64 },
-    Events { id: u64, events: VecDeque<Event>, skipped: u64 },
-    Ended { id: u64, error: Error },
+    Watching {
+        id: u64,
+        revision: i64,
+    },
+    Events {
+        id: u64,
+        events: VecDeque<Event>,
+        skipped: u64,
+    },
+    /// The cluster answers, and the visitor may still read the keys. All events up to `revision`
+    /// have been sent.
+    Current {
+        id: u64,
+        revision: Option<i64>,
+    },
+    Ended {
+        id: u64,
+        #[serde(flatten)]
+        end: End,
+    },
+}
+
+#[derive(Serialize)]
+struct End {
+    error: Error,
+    /// After a compaction, the oldest revision from which a watch can begin.
+    oldest: Option<i64>,
+}
+
+impl<E: Into<Error>> From<E> for End {
+    fn from(error: E) -> Self {
+        End { error: error.into(), oldest: None }
+    }
 }
 
 #[derive(Serialize)]
@@ -132,6 +170,12 @@ pub fn upgrade(
     Ok(response)
 }
 
+struct Handle {
+    abort: AbortHandle,
+    owner: Owner,
+    asked: Arc<Notify>,
+}
+
 /// Serves commands until the socket has to close. The watches run within this future, so they end
 /// with it.
 async fn converse(
@@ -146,8 +190,8 @@ async fn converse(
     const TOO_MANY: (CloseCode, &str) = (CloseCode::Again, "the console has too many sockets");
     let (updates, mut outbox) = mpsc::channel(1);
     let mut running = FuturesUnordered::new();
-    let mut handles = HashMap::<u64, (AbortHandle, Owner)>::new();
-    let abort = |(handle, _): &(AbortHandle, Owner)| handle.abort();
+    let mut handles = HashMap::<u64, Handle>::new();
+    let abort = |handle: &Handle| handle.abort.abort();
     // The socket's place among those of its owner, once it has one.
     let mut place = None;
     let mut unowned = Box::pin(owner_without_a_watch(host, head, tokens, sockets)).fuse();
@@ -170,9 +214,15 @@ async fn converse(
                 Some(Ok(Message::Ping(_) | Message::Pong(_))) => continue,
                 Some(Ok(Message::Close(_)) | Err(_)) | None => return GONE,
                 Some(Ok(message)) => match serde_json::from_slice(&message.into_data()) {
-                    Err(_) => return (CloseCode::Invalid, "want a command watch or cancel"),
+                    Err(_) => return (CloseCode::Invalid, "want a command watch, check or cancel"),
                     Ok(Command::Cancel { id }) => {
                         handles.remove(&id).inspect(abort);
+                        continue;
+                    }
+                    Ok(Command::Check { id }) => {
+                        if let Some(handle) = handles.get(&id) {
+                            handle.asked.notify_one();
+                        }
                         continue;
                     }
                     Ok(Command::Watch(watch)) => {
@@ -185,24 +235,29 @@ async fn converse(
                         };
                         match tokens.visitor(host, head, watch.token.as_deref()).and_then(admit) {
                             Ok((visitor, owner, room)) => {
-                                let updates = &updates;
-                                let (work, handle) = abortable(async move {
-                                    let Err(error) = follow(visitor, watch, updates).await;
+                                let (updates, asked) = (&updates, Arc::<Notify>::default());
+                                let checks = asked.clone();
+                                let (work, abort) = abortable(async move {
+                                    let end = tokio::select! {
+                                        biased;
+                                        error = tokens.until_logout(&visitor) => error.into(),
+                                        Err(end) = follow(&visitor, watch, &checks, updates) => end,
+                                    };
                                     drop(room);
-                                    updates.send(Update::Ended { id, error }).await.ok();
+                                    updates.send(Update::Ended { id, end }).await.ok();
                                 });
                                 running.push(work);
-                                handles.insert(id, (handle, owner));
+                                handles.insert(id, Handle { abort, owner, asked });
                                 continue;
                             }
-                            Err(error) => Update::Ended { id, error },
+                            Err(error) => Update::Ended { id, end: error.into() },
                         }
                     }
                 },
             },
         };
         if let (Update::Watching { id, .. }, None) = (&update, &place)
-            && let Some((_, owner)) = handles.get(id)
+            && let Some(Handle { owner, .. }) = handles.get(id)
         {
             (place, unowned) = (sockets.owned.try_take(owner), Fuse::terminated());
             if place.is_none() {
@@ -244,33 +299,76 @@ async fn owner_without_a_watch(
     }
 }
 
+/// Checks that the visitor may read `span` at this moment, which needs a quorum.
+async fn may_read(visitor: &Visitor, span: &Span) -> Result<(), Error> {
+    // Servers check the permission before the revision, so this reads nothing.
+    let never = pb::RangeRequest { count_only: true, ..span.range(i64::MAX) };
+    match visitor.access.client.call(methods::RANGE, &never).await.map_err(Error::from) {
+        Err(error) if matches!(error.code, Code::Login | Code::Denied) => Err(error),
+        Err(error) if !error.is(ServerError::FutureRevision) => {
+            Err(Error::new(Code::Unavailable, error.message))
+        }
+        _ => Ok(()),
+    }
+}
+
 async fn follow(
-    visitor: Visitor,
+    visitor: &Visitor,
     watch: Watch,
+    asked: &Notify,
     updates: &mpsc::Sender<Update>,
-) -> Result<Infallible, Error> {
-    let client = visitor.access.client;
+) -> Result<Infallible, End> {
     let (id, span) = (watch.id, selected(watch.key, watch.prefix)?.span()?);
     let create = pb::WatchCreateRequest {
         range_end: if watch.prefix { span.range_end() } else { Default::default() },
-        key: span.from,
+        key: span.from.clone(),
         start_revision: watch.from.0,
         fragment: true,
         ..Default::default()
     };
-    let broken = |error: CallError| Error::from(&error);
-    let mut stream = client.stream(methods::WATCH).await?;
-    let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    stream.send_message(&request).map_err(broken)?;
+    let span = &span;
+    let broken = |error: CallError| End::from(&error);
+    let request = |union| pb::WatchRequest { request_union: Some(union) };
+    let deliver = |events: Update| async move {
+        // etcd checks a watcher's rights only at its start. A member of Quorate sends no event
+        // after they have ended.
+        if visitor.access.mode == Mode::Command {
+            may_read(visitor, span).await?;
+        }
+        updates.send(events).await.ok();
+        Ok::<_, Error>(())
+    };
+    let mut stream = visitor.access.client.stream(methods::WATCH).await?;
+    stream.send_message(&request(RequestUnion::CreateRequest(create))).map_err(broken)?;
     let mut batch = Batch::default();
+    // The page resumes behind the revision of its last event, so it gets no part of a revision.
+    let mut is_whole = true;
     let mut pause = pin!(sleep_until(Instant::now()));
-    let error = loop {
+    let mut check = Fuse::<BoxFuture<'_, Result<(), Error>>>::terminated();
+    let end = loop {
         let response = tokio::select! {
             biased;
-            () = &mut pause, if !batch.events.is_empty() => {
+            () = &mut pause, if is_whole && !batch.events.is_empty() => {
                 let time = PAUSE + PAUSE_PER_EVENT * batch.events.len() as u32;
-                updates.send(batch.take(id)).await.ok();
+                deliver(batch.take(id)).await?;
                 pause.as_mut().reset(Instant::now() + time);
+                continue;
+            }
+            () = asked.notified(), if check.is_terminated() => {
+                check = may_read(visitor, span).boxed().fuse();
+                continue;
+            }
+            checked = &mut check => {
+                match checked {
+                    Ok(()) => {
+                        updates.send(Update::Current { id, revision: None }).await.ok();
+                        let progress = RequestUnion::ProgressRequest(pb::WatchProgressRequest {});
+                        stream.send_message(&request(progress)).map_err(broken)?;
+                    }
+                    // The page sees that no answer comes.
+                    Err(error) if error.code == Code::Unavailable => {}
+                    Err(error) => return Err(error.into()),
+                }
                 continue;
             }
             response = stream.message() => match response {
@@ -279,16 +377,20 @@ async fn follow(
                 Err(error) => break broken(error),
             },
         };
+        let revision = response.header.map_or(0, |header| header.revision);
         if response.compact_revision != 0 {
             let oldest = response.compact_revision;
             let message = format!("the history before revision {oldest} has been compacted");
-            break Error::known(ServerError::Compacted, Code::Compacted, message);
+            let error = Error::known(ServerError::Compacted, Code::Compacted, message);
+            break End { error, oldest: Some(oldest) };
         } else if response.canceled {
-            break Error::of_server(Code::Failed, &response.cancel_reason);
+            break Error::of_server(Code::Failed, &response.cancel_reason).into();
         } else if response.created {
-            let revision = response.header.map_or(0, |header| header.revision);
             updates.send(Update::Watching { id, revision }).await.ok();
+        } else if response.events.is_empty() && batch.events.is_empty() {
+            updates.send(Update::Current { id, revision: Some(revision) }).await.ok();
         }
+        is_whole = !response.fragment;
         for event in &response.events {
             let Some(kv) = event.kv.as_ref() else { continue };
             let kv = kv.parse().map_err(Error::malformed)?;
@@ -303,10 +405,10 @@ async fn follow(
             });
         }
     };
-    if !batch.events.is_empty() {
-        updates.send(batch.take(id)).await.ok();
+    if is_whole && !batch.events.is_empty() {
+        deliver(batch.take(id)).await?;
     }
-    Err(error)
+    Err(end)
 }
 
 /// The newest events that have not been sent to the browser yet.

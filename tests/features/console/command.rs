@@ -89,6 +89,44 @@ async fn a_request_that_the_browser_aborts_cancels_its_call() {
 }
 
 #[tokio::test]
+async fn a_write_that_fails_says_whether_it_may_have_been_applied() {
+    // The method that times out, in a server that has no keys.
+    for (late, uncertain) in [("/Range", false), ("/Txn", true)] {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let flags = [format!("--endpoints={}", listener.local_addr().unwrap())];
+        let serve = move |stream| async move {
+            let Ok(mut server) = h2::server::handshake(stream).await else { return };
+            while let Some(Ok((request, mut respond))) = server.accept().await {
+                let head = http::Response::builder();
+                if request.uri().path().ends_with(late) {
+                    let head = head.header("grpc-status", "14");
+                    let head = head.header("grpc-message", "etcdserver: request timed out");
+                    respond.send_response(head.body(()).unwrap(), true).unwrap();
+                    continue;
+                }
+                let mut body = respond.send_response(head.body(()).unwrap(), false).unwrap();
+                body.send_data(vec![0; 5].into(), false).unwrap();
+                let ok = ("grpc-status".parse().unwrap(), "0".parse().unwrap());
+                body.send_trailers(http::HeaderMap::from_iter([ok])).unwrap();
+                tokio::spawn(async move {
+                    let mut request = request.into_body();
+                    while request.data().await.is_some_and(|chunk| chunk.is_ok()) {}
+                });
+            }
+        };
+        tokio::spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                tokio::spawn(serve(stream));
+            }
+        });
+        let page = tokio::task::spawn_blocking(move || Browser::on_command(&flags)).await.unwrap();
+        let put = json!({ "key": b64("k"), "value": "", "modRevision": 0 });
+        let (status, error) = page.call("put", put).await;
+        assert_eq!((status, &error["uncertain"]), (503, &json!(uncertain)), "{error}");
+    }
+}
+
+#[tokio::test]
 async fn its_command_runs_in_its_own_environment() {
     let member = Member::with_flags(Kind::Memory, &CHEAP).await;
     super::users::prepare(&member).await;

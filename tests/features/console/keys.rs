@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use super::{Browser, all_ways};
 use crate::kit::browser::{b64, column, texts};
-use crate::kit::server::{Kind, Member};
+use crate::kit::server::{Kind, Member, op};
 
 #[tokio::test]
 async fn keys_are_listed_found_and_measured() {
@@ -45,6 +45,24 @@ async fn keys_are_listed_found_and_measured() {
         let deeper = page.ok("du", json!({ "prefix": b64("/"), "depth": 2 })).await;
         assert_eq!(texts(&deeper["groups"], "name")[..2], ["/a/deep/", "/a/one"]);
     }
+}
+
+#[tokio::test]
+async fn a_folder_of_many_small_parts_keeps_its_rank() {
+    let member = Member::start(Kind::Memory).await;
+    let (page, mut api) = (Browser::on_member(member.client_port), member.api());
+    // Of 100 bytes each. There are more folders and keys than a reply lists.
+    let sessions = (0..3000).map(|n| format!("sessions/{n}/data"));
+    let cache = (1..1200).map(|n| format!("cache/item-{n}")).chain(["cache/meta/version".into()]);
+    let keys = sessions.chain(cache).chain((0..500).map(|n| format!("images/thumb/{n}")));
+    let puts = Vec::from_iter(keys.map(|key| op::put(&key, &"v".repeat(100 - key.len()))));
+    for batch in puts.chunks(125) {
+        api.kv.txn(pb::TxnRequest { success: batch.to_vec(), ..Default::default() }).await.unwrap();
+    }
+    let sizes = page.ok("du", json!({ "prefix": "", "depth": 3 })).await;
+    assert_eq!(texts(&sizes["groups"], "name"), ["sessions/", "cache/", "images/thumb/"]);
+    assert_eq!(column(&sizes["groups"], "bytes"), [300_000, 120_000, 50_000]);
+    assert_eq!(texts(&sizes["divided"], "name"), ["images/"]);
 }
 
 #[tokio::test]
@@ -200,7 +218,11 @@ async fn watches_share_a_socket_and_end_with_it() {
         let compact = pb::CompactionRequest { revision: last, physical: true };
         member.api().kv.compact(compact).await.unwrap();
         assert_eq!(socket.watch(4, "b/", revision).await["type"], "watching");
-        assert_eq!(socket.next().await["error"]["code"], "compacted");
+        let ended = socket.next().await;
+        assert_eq!(
+            [&ended["error"]["code"], &ended["oldest"]],
+            [&json!("compacted"), &json!(last)]
+        );
 
         let watchers =
             |cluster: &Value| cluster["members"][0]["metrics"]["gauges"]["watchers"].clone();

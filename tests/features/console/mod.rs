@@ -7,6 +7,7 @@ mod guards;
 mod history;
 mod keys;
 mod revert_apply;
+mod sessions;
 mod shares;
 mod users;
 

@@ -147,3 +147,27 @@ async fn a_revert_from_a_backup_writes_the_state_that_was_shown() {
     let done = page.ok("revert/apply", current).await;
     assert_eq!([&done["updated"], &done["conflictCount"]], [0, 0]);
 }
+
+#[tokio::test]
+async fn a_kept_plan_takes_the_writes_of_an_earlier_attempt_for_no_conflicts() {
+    for (member, page) in all_ways(&[]).await {
+        put(&member, "p/changed", "old", 0).await;
+        put(&member, "p/gone", "old", 0).await;
+        let good = put(&member, "p/theirs", "old", 0).await;
+        member.api().delete("p/gone").await;
+        for key in ["p/changed", "p/new", "p/theirs"] {
+            put(&member, key, "wrong", 0).await;
+        }
+        let plan = page.ok("revert/plan", revert_to(good)).await["plan"].take();
+        // These writes stand for a transaction whose answer was lost.
+        put(&member, "p/changed", "old", 0).await;
+        put(&member, "p/gone", "old", 0).await;
+        member.api().delete("p/new").await;
+        put(&member, "p/theirs", "meanwhile", 0).await;
+
+        let done = page.ok("plan/apply", json!({ "plan": plan })).await;
+        assert_eq!([&done["created"], &done["updated"], &done["deleted"]], [1, 1, 1], "{done}");
+        assert_eq!(done["conflicts"], json!([b64("p/theirs")]));
+        assert_eq!(texts(&done["rest"]["steps"], "key"), ["p/theirs"]);
+    }
+}

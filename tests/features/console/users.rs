@@ -70,6 +70,10 @@ async fn is_alice(page: &Browser) {
     let search = json!({ "prefix": "", "text": b64("value"), "values": true });
     assert_eq!(texts(&page.ok("search", search).await["matches"], "key"), ["/a/1", "/r"]);
     assert_eq!(page.ok("du", json!({ "prefix": "" })).await["keys"], 2);
+    for (prefix, restricted) in [("/", true), ("/a/", false)] {
+        let diff = json!({ "key": b64(prefix), "prefix": true, "from": { "revision": 4 } });
+        assert_eq!(page.ok("diff", diff).await["restricted"], restricted);
+    }
     let secret = b64("/secret/1");
     for (route, body) in [
         ("get", json!({ "key": secret })),
@@ -183,23 +187,35 @@ async fn the_audit_log_names_the_visitor() {
 }
 
 /// A member that demands certificates. Its own names root, so any use of it would show.
-async fn with_certificates(kind: Kind, deck: &mut Deck) -> Member {
+async fn with_certificates(kind: Kind, deck: &mut Deck, more: &[&str]) -> Member {
     deck.member = deck.write(&deck.signer.issue(&Leaf::named("root")), "member");
     let (flags, connector) = (deck.client_args(), deck.connector());
     let dial = Arc::new(move |to: tonic::transport::Endpoint| {
         to.connect_with_connector_lazy(connector.clone())
     });
-    let member =
-        Member::with_tls(kind, &Vec::from_iter(flags.iter().map(String::as_str)), dial).await;
+    let flags = Vec::from_iter(flags.iter().map(String::as_str).chain(more.iter().copied()));
+    let member = Member::with_tls(kind, &flags, dial).await;
     prepare(&member).await;
     member
 }
 
 #[tokio::test]
-async fn a_member_goes_by_the_visitors_certificate_and_never_by_its_own() {
+async fn a_certificate_names_no_visitor_by_default() {
+    let mut deck = Deck::new();
+    let member = with_certificates(Kind::Memory, &mut deck, &[]).await;
+    let config = client_config(&deck.root.pem, Some(&deck.signer.issue(&Leaf::client("root"))));
+    // This is what a reverse proxy sends if it adds no header.
+    let proxied = Browser::on_member(member.client_port).over_tls(config);
+    is_a_stranger(&proxied).await;
+    is_alice(&proxied.logged_in("alice").await).await;
+}
+
+#[tokio::test]
+async fn on_request_a_member_goes_by_the_visitors_certificate_and_never_by_its_own() {
     needs::require!(Slow);
     let mut deck = Deck::new();
-    let member = with_certificates(Kind::Memory, &mut deck).await;
+    let allowed = ["--console-allow-cert-common-name"];
+    let member = with_certificates(Kind::Memory, &mut deck, &allowed).await;
     let showing = |leaf: Leaf| {
         let config = client_config(&deck.root.pem, Some(&deck.signer.issue(&leaf)));
         Browser::on_member(member.client_port).over_tls(config)
@@ -228,7 +244,7 @@ async fn a_member_goes_by_the_visitors_certificate_and_never_by_its_own() {
 async fn the_command_acts_with_the_credentials_of_its_flags() {
     for kind in subjects() {
         let mut deck = Deck::new();
-        let member = with_certificates(kind, &mut deck).await;
+        let member = with_certificates(kind, &mut deck, &[]).await;
         let flags = |leaf: Leaf, name| {
             let mut flags = vec![format!("--endpoints={}", member.client_url())];
             flags.extend(shows(&deck.ca, &deck.write(&deck.signer.issue(&leaf), name)));
