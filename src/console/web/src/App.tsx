@@ -1,10 +1,11 @@
 import type { FunctionComponent, JSX } from "preact";
 import { useEffect, useErrorBoundary } from "preact/hooks";
-import { call, Failure, refusals, token } from "./client";
+import { Failure, refusals, token } from "./client";
 import { focusContent, Page } from "./components/Page";
 import { Sidebar } from "./components/Sidebar";
 import { Await, Empty, ErrorNotice } from "./components/states";
 import { useLoad, useRefresh } from "./hooks";
+import { leaving, loadSession } from "./login";
 import { route } from "./router";
 import { SessionContext } from "./session";
 import { href, type Params, type View } from "./url";
@@ -67,8 +68,8 @@ function Console(): JSX.Element {
   );
 }
 
-export function App(): JSX.Element {
-  const session = useLoad(token.value, (abort) => call("session", {}, abort));
+function Visit(): JSX.Element {
+  const session = useLoad(token.value, loadSession);
   // Without a leader, the server can only guess what the user may do.
   useEffect(() => void (session.data && session.reload()), [refusals.value, leaderless.value]);
   useRefresh(session, 3000, session.data?.loginBlocked ?? true);
@@ -85,3 +86,5 @@ export function App(): JSX.Element {
     </SessionContext.Provider>
   );
 }
+
+export const App = (): JSX.Element | null => (leaving.value ? null : <Visit />);

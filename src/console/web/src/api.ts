@@ -35,11 +35,15 @@ export interface ApiError {
   message: string;
   /** For people: what to do. */
   hint: string | null;
+  /** A `put` or `delete` may have been written nevertheless. */
+  uncertain?: boolean;
 }
 
 export interface Routes {
   session: [{ user?: string }, Session];
   login: [{ user: string; password: string }, { token: string }];
+  /** This console refuses the token from now on, and ends its watches. */
+  logout: [Record<string, never>, Record<string, never>];
   cluster: [Record<string, never>, Cluster];
   top: [{ limit?: number }, { members: Top[] }];
   limits: [Record<string, never>, { rules: LimitRule[]; notes: string[] }];
@@ -79,10 +83,12 @@ export interface Routes {
 // ---- Session and login
 // Call `session` first. If `needsLogin`, show the form, call `login`, keep token and user name in sessionStorage, and call `session`
 // again with the token and `user` (a token does not tell its name). On any "login" error, drop the token and show the form.
-// To log out, drop the token. Both kinds of console offer the login; `quorate console --user` or a client certificate needs none.
+// Both kinds of console offer the login; `quorate console` with --user or --cert needs none.
 
 export interface Session {
   mode: "command" | "member";
+  /** The member that serves the page, once the user is known. */
+  member: Id | null;
   /** Of the console's own program. */
   version: string;
   authEnabled: boolean;
@@ -358,6 +364,8 @@ export interface Sizes {
   bytes: number;
   /** Largest first, at most 1000, none inside another. `name` is a whole prefix (if `folder`), a whole key, or a kind. What they lack of the total is "the rest". */
   groups: { name: Bytes; folder: boolean; keys: number; bytes: number }[];
+  /** The folders above the groups, with their totals. A folder of many small parts is not divided, but is a group. */
+  divided: Sizes["groups"];
   restricted: boolean;
 }
 
@@ -443,6 +451,7 @@ export interface Diff {
   deleted: number;
   /** Fetch both sides with `get` (or `backup/get`). */
   changes: { type: "added" | "changed" | "deleted"; key: Bytes; oldSize: number | null; newSize: number | null }[];
+  restricted: boolean;
 }
 
 // ---- Plans. The server keeps a plan with its values until it is applied or dropped, or expires.
@@ -546,13 +555,18 @@ export interface Outcome {
 
 export type WatchCommand =
   | { type: "watch"; id: number; key: Bytes; prefix?: boolean; from?: Revision; token?: string }
+  /** Asks for "current". No answer comes while the cluster has none. It ends a watch whose rights have ended. */
+  | { type: "check"; id: number }
   | { type: "cancel"; id: number };
 
 export type WatchMessage =
   | { type: "watching"; id: number; revision: Revision }
   /** `skipped`: events that were left out before these, because more than some 1000 a second came. */
   | { type: "events"; id: number; events: WatchEvent[]; skipped: number }
-  | { type: "ended"; id: number; error: ApiError };
+  /** The watch works. A second message may follow, with the `revision` up to which all events have been sent. */
+  | { type: "current"; id: number; revision: Revision | null }
+  /** After "compacted", a watch can begin at `oldest`. */
+  | { type: "ended"; id: number; error: ApiError; oldest: Revision | null };
 
 /** `value` has the first 1024 of `size` bytes. */
 export interface WatchEvent {

@@ -29,3 +29,13 @@ export function duration(seconds: number): string {
 }
 
 export const clock = (milliseconds: number): string => new Date(milliseconds).toLocaleTimeString("en-GB");
+
+/** The codes and names of layers that precede a server's message, and the place in the page's own JSON that follows it. */
+const TECHNICAL =
+  /^(?:localhost:0: )?(?:rpc error: code = \w+ desc = |(?:\S+: )?[A-Z]\w+: (?=etcdserver: ))?(?:(?:etcdserver|mvcc|auth): )*| at line \d+ column \d+$/g;
+
+/** A server's message as a sentence. */
+export function sentence(message: string): string {
+  const text = message.replace(TECHNICAL, "").replace(/^(\S+): connection: .*/s, "the connection to $1 was lost");
+  return /^\w+:\/\//.test(text) ? text : text.charAt(0).toUpperCase() + text.slice(1);
+}

@@ -45,6 +45,8 @@ export interface Action {
   busy: boolean;
   error: Failure | null;
   run: (work: () => Promise<void>) => void;
+  /** Forgets the error. */
+  clear: () => void;
 }
 
 /** The state of something that the user starts, such as a save. */
@@ -58,7 +60,7 @@ export function useAction(): Action {
       (error) => setState({ busy: false, error: Failure.from(error) }),
     );
   };
-  return { ...state, run };
+  return { ...state, run, clear: () => setState((old) => (old.error ? { ...old, error: null } : old)) };
 }
 
 export function useWidth(element: RefObject<HTMLElement | null>): number {

@@ -1,6 +1,4 @@
-/** Whether the text is a JSON object or array. A bare number or word is better shown as text. */
-export function isJson(text: string): boolean {
-  if (!/^\s*[[{]/.test(text)) return false;
+export function parses(text: string): boolean {
   try {
     JSON.parse(text);
     return true;
@@ -8,6 +6,9 @@ export function isJson(text: string): boolean {
     return false;
   }
 }
+
+/** Whether the text is a JSON object or array. A bare number or word is better shown as text. */
+export const isJson = (text: string): boolean => /^\s*[[{]/.test(text) && parses(text);
 
 /** Deeper levels are indented no further, or a value of many brackets would grow with the square of its size. */
 const MAX_INDENT = 40;

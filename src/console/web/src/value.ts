@@ -3,7 +3,7 @@
 import { stringify } from "yaml";
 import type { Entry } from "./api";
 import { type Binary, fromBase64, fromText, hexDump, parseHex, printable, toHex, toText } from "./bytes";
-import { compactJson, indentJson, isJson, isObject, parseExact } from "./json";
+import { compactJson, indentJson, isJson, isObject, parseExact, parses } from "./json";
 import { CBOR_MAGIC, COMPRESSED_MAGIC, ENCRYPTED_MAGIC, PROTOBUF_MAGIC } from "./kubernetes/magic";
 
 export type Language = "json" | "yaml" | "text" | "hex";
@@ -143,7 +143,7 @@ export function toDraft(value: Binary, indent = true): Draft {
 /** Throws if the text does not fit its form. */
 export function fromDraft({ language, text, indented }: Draft): Binary {
   if (language === "hex") return parseHex(text);
-  if (indented && !isJson(text))
+  if (indented && !parses(text))
     throw new Error(`This is not valid JSON. Correct it, or discard it and edit the value "As stored".`);
   return fromText(indented ? compactJson(text) : text);
 }

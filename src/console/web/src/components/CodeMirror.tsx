@@ -13,7 +13,7 @@ import type { JSX, RefObject } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
 import { useWidth } from "../hooks";
 import { bookkeeping } from "../kubernetes/bookkeeping";
-import type { Draft } from "../value";
+import type { Draft, Language } from "../value";
 
 const colors = HighlightStyle.define([
   { tag: [tags.propertyName, tags.definition(tags.propertyName)], color: "var(--code-name)" },
@@ -102,27 +102,39 @@ export function Viewer({ value }: { value: Draft }): JSX.Element {
   return <div class="code" ref={host} />;
 }
 
-/** Owns its text: `initial` is read once. */
-export function Editor(props: { initial: Draft; onChange: (text: string) => void; onSave: () => void }): JSX.Element {
+/** It keeps its focus, also when `value` is replaced by another text than the one that was typed. */
+export function Editor(props: { value: Draft; onChange: (text: string) => void; onSave: () => void }): JSX.Element {
+  const { text, language } = props.value;
   const host = useRef<HTMLDivElement>(null);
+  const shown = useRef<{ view: EditorView; language: Language } | null>(null);
   const latest = useRef(props);
   latest.current = props;
   const save = (): boolean => {
     latest.current.onSave();
     return true;
   };
-  const extensions = (): Extension => [
-    keymap.of([{ key: "Mod-s", run: save }, ...historyKeymap]),
-    basics(props.initial, "Value"),
-    history(),
-    EditorView.theme({ ".cm-content": { minHeight: "200px" } }),
-    EditorView.updateListener.of((update) => update.docChanged && latest.current.onChange(update.state.sliceDoc())),
-  ];
-  useShadowRoot(
-    host,
-    (root) => new EditorView({ root, parent: root, doc: props.initial.text, extensions: extensions() }),
-    [],
-  );
+  const state = (): EditorState =>
+    EditorState.create({
+      doc: text,
+      extensions: [
+        keymap.of([{ key: "Mod-s", run: save }, ...historyKeymap]),
+        basics(props.value, "Value"),
+        history(),
+        EditorView.theme({ ".cm-content": { minHeight: "200px" } }),
+        EditorView.updateListener.of((update) => update.docChanged && latest.current.onChange(update.state.sliceDoc())),
+      ],
+    });
+  const create = (root: ShadowRoot): EditorView => {
+    shown.current = { view: new EditorView({ root, parent: root, state: state() }), language };
+    return shown.current.view;
+  };
+  useShadowRoot(host, create, []);
+  useLayoutEffect(() => {
+    const old = shown.current;
+    if (!old || (old.language === language && old.view.state.sliceDoc() === text)) return;
+    old.view.setState(state());
+    old.language = language;
+  }, [text, language]);
   return <div class="code" ref={host} />;
 }
 

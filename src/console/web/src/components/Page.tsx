@@ -2,8 +2,10 @@ import { Lock, Pencil } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
 import { useEffect } from "preact/hooks";
 import type { Binary } from "../bytes";
+import { silent } from "../request";
 import { editing } from "../session";
 import { Command } from "./Command";
+import { Outage } from "./Outage";
 
 interface Props {
   title: string;
@@ -12,7 +14,8 @@ interface Props {
   editable?: boolean;
   /** Arguments of `ctl` that show the same. */
   command?: Binary[];
-
+  /** All but the notices may be out of date. */
+  stale?: boolean;
   children: ComponentChildren;
 }
 
@@ -36,7 +39,7 @@ function EditSwitch(): JSX.Element {
   );
 }
 
-export function Page({ title, subtitle, editable, command, children }: Props): JSX.Element {
+export function Page({ title, subtitle, editable, command, stale, children }: Props): JSX.Element {
   useEffect(() => {
     document.title = `${title} · Quorate`;
     // The link that has led here may be gone with its view.
@@ -49,7 +52,12 @@ export function Page({ title, subtitle, editable, command, children }: Props): J
         <p class="muted">{subtitle}</p>
         {editable && <EditSwitch />}
       </div>
-      <div class="page-body" tabIndex={-1}>
+      {silent.value && (
+        <div class="outage">
+          <Outage />
+        </div>
+      )}
+      <div class={`page-body ${stale || silent.value ? "stale" : ""}`} tabIndex={-1}>
         {children}
       </div>
       {command && (

@@ -12,7 +12,8 @@ import {
   Users,
 } from "lucide-preact";
 import type { JSX } from "preact";
-import { setToken, token } from "../client";
+import { token } from "../client";
+import { logOut } from "../login";
 import { route } from "../router";
 import { useSession } from "../session";
 import { dark, toggleTheme } from "../theme";
@@ -28,12 +29,6 @@ const ITEMS: [View, string, LucideIcon][] = [
   ["leases", "Leases", Timer],
   ["access", "Users and roles", Users],
 ];
-
-function logOut(): void {
-  setToken(null);
-  // Nothing that this user has seen or typed stays in memory for the next one.
-  location.reload();
-}
 
 function ClusterState(): JSX.Element {
   const { tone, label } = health();

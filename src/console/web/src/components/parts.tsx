@@ -14,10 +14,13 @@ export function InOrder({ text }: { text: string }): ComponentChildren {
   return text.split(RIGHT_TO_LEFT).map((part, index) => (index % 2 ? <bdi key={index}>{part}</bdi> : part));
 }
 
+/** A longer key scrolls within a few lines. */
+const LONG_KEY = 300;
+
 /** A key or prefix. `bdi` keeps right-to-left letters in it from reordering the text around it. */
 export function Key({ name }: { name: Binary }): JSX.Element {
   return (
-    <bdi class="key" dir="ltr">
+    <bdi class={name.length > LONG_KEY ? "key long" : "key"} dir="ltr">
       <InOrder text={printable(name)} />
     </bdi>
   );

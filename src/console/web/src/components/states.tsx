@@ -2,6 +2,7 @@
 import { CircleAlert, CircleCheck, Inbox, Info, Lock, type LucideIcon, TriangleAlert } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
 import type { ApiError } from "../api";
+import { sentence } from "../format";
 import type { Loaded } from "../hooks";
 
 export function Loading({ children = "Loading…" }: { children?: ComponentChildren }): JSX.Element {
@@ -47,9 +48,14 @@ export function Notice({ tone, title, action, children }: NoticeProps): JSX.Elem
   );
 }
 
-const sentence = (text: string): string => text.charAt(0).toUpperCase() + text.slice(1);
+/** A server's text for people, in which backticks mark commands. */
+export function Prose({ text }: { text: string | null }): ComponentChildren {
+  return text?.split(/`([^`]+)`/).map((part, index) => (index % 2 ? <code key={index}>{part}</code> : part));
+}
 
-export function ErrorNotice({ error, retry }: { error: ApiError; retry?: () => void }): JSX.Element {
+export function ErrorNotice(props: { error: ApiError; title?: string; retry?: () => void }): JSX.Element {
+  const { error, title, retry } = props;
+  const message = sentence(error.message);
   const expected = ["denied", "unsupported", "compacted", "not_found"].includes(error.code);
   const again = retry && !expected && error.code !== "invalid" && (
     <button type="button" class="button" onClick={retry}>
@@ -57,8 +63,8 @@ export function ErrorNotice({ error, retry }: { error: ApiError; retry?: () => v
     </button>
   );
   return (
-    <Notice tone={expected ? "warning" : "critical"} title={sentence(error.message)} action={again}>
-      {error.hint && sentence(error.hint)}
+    <Notice tone={expected ? "warning" : "critical"} title={title ? `${title}. ${message}` : message} action={again}>
+      {error.hint && <Prose text={sentence(error.hint)} />}
     </Notice>
   );
 }

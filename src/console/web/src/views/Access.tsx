@@ -6,9 +6,12 @@ import { Card, Page } from "../components/Page";
 import { Key, KeyLink, Table } from "../components/parts";
 import { Await, Empty, Notice } from "../components/states";
 import { plural } from "../format";
-import { useCall } from "../hooks";
+import { useCall, useRefresh } from "../hooks";
 import { useSession } from "../session";
 import { href } from "../url";
+import { leaderless } from "./cluster/samples";
+
+const REFRESH_MS = 5000;
 
 function Keys({ permission }: { permission: Permission }): JSX.Element {
   const key = fromBase64(permission.key);
@@ -72,8 +75,10 @@ function NameCell({ name }: { name: string }): JSX.Element {
 }
 
 function Everyone(): JSX.Element {
+  const loaded = useCall("users", {});
+  useRefresh(loaded, REFRESH_MS);
   return (
-    <Await loaded={useCall("users", {})}>
+    <Await loaded={loaded}>
       {({ authEnabled, users, roles }) => (
         <>
           {!authEnabled && (
@@ -134,7 +139,10 @@ function Everyone(): JSX.Element {
 }
 
 export function AccessView(): JSX.Element {
-  const { root, user, permissions } = useSession();
+  // The page's session has the roles of the time of the login.
+  const [first, current] = [useSession(), useCall("session", {})];
+  useRefresh(current, REFRESH_MS);
+  const { root, user } = current.data ?? first;
   return (
     <Page
       title="Users and roles"
@@ -145,9 +153,17 @@ export function AccessView(): JSX.Element {
         <Everyone />
       ) : (
         <Card title={`What ${user} may do`} aside="Only the root role sees other users">
-          <div class="padded">
-            <Permissions permissions={permissions} />
-          </div>
+          <Await loaded={current}>
+            {({ permissions }) => (
+              <div class="padded">
+                {leaderless.value ? (
+                  "Roles cannot be read without a leader."
+                ) : (
+                  <Permissions permissions={permissions} />
+                )}
+              </div>
+            )}
+          </Await>
         </Card>
       )}
     </Page>

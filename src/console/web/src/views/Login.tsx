@@ -1,8 +1,9 @@
 import type { JSX } from "preact";
 import { useLayoutEffect, useRef } from "preact/hooks";
-import { call, setToken } from "../client";
-import { ErrorNotice, Notice } from "../components/states";
+import { loginReason } from "../client";
+import { ErrorNotice, Notice, Prose } from "../components/states";
 import { useAction } from "../hooks";
+import { logIn } from "../login";
 import { editing, useSession } from "../session";
 
 export function LoginView(): JSX.Element {
@@ -18,11 +19,7 @@ export function LoginView(): JSX.Element {
   const submit = (event: SubmitEvent): void => {
     event.preventDefault();
     const data = new FormData(event.currentTarget as HTMLFormElement);
-    const user = String(data.get("user"));
-    action.run(async () => {
-      const { token } = await call("login", { user, password: String(data.get("password")) });
-      setToken(token);
-    });
+    action.run(() => logIn(String(data.get("user")), String(data.get("password"))));
   };
   return (
     <main class="centered">
@@ -32,6 +29,11 @@ export function LoginView(): JSX.Element {
           <h1>Log in to Quorate</h1>
           <p class="muted">As a user of this cluster. You will see what your roles allow.</p>
         </div>
+        {loginReason.value && (
+          <Notice tone="info" title="A login is needed">
+            <Prose text={loginReason.value} />
+          </Notice>
+        )}
         <label>
           User
           <input ref={first} name="user" required autocomplete="username" autocapitalize="off" spellcheck={false} />

@@ -1,6 +1,5 @@
 import type { JSX } from "preact";
-import type { Sizes } from "../api";
-import { type Binary, folderOf, fromBase64, toBase64 } from "../bytes";
+import { type Binary, toBase64 } from "../bytes";
 import { commands } from "../commands";
 import { RevisionField, SeparatorField, Submit, TextField, Toolbar } from "../components/forms";
 import { Card, Page } from "../components/Page";
@@ -12,34 +11,52 @@ import { useCall } from "../hooks";
 import { navigate } from "../router";
 import { separator } from "../separator";
 import { href, type Params, parseRevision, parseScope } from "../url";
+import { type Part, restOf, treeOf } from "./usage";
 
+/** The rows of the first level, and those within a folder that has at least the given share. */
 const LISTED = 100;
+const LISTED_WITHIN = 10;
+const OPENED_SHARE = 0.01;
 
-function tilesOf(sizes: Sizes, kinds: boolean, rev: number | undefined): Tile[] {
-  const tiles = sizes.groups.map(({ name: encoded, folder, keys, bytes }): Tile => {
-    const name = fromBase64(encoded);
-    if (kinds) return { name, parent: name, keys, bytes };
-    const link = folder ? href("space", { prefix: name, rev }) : href("keys", { key: name, rev });
-    return { name, parent: folderOf(name.slice(0, -1), separator.value), keys, bytes, link };
-  });
-  const rest = (field: "keys" | "bytes"): number => tiles.reduce((left, tile) => left - tile[field], sizes[field]);
-  return rest("keys") > 0 ? [...tiles, { name: null, parent: null, keys: rest("keys"), bytes: rest("bytes") }] : tiles;
+interface Links {
+  to: (part: Part) => string | undefined;
+  toKeysOf: (folder: Part) => string | undefined;
 }
 
-function Largest({ tiles, total, kinds }: { tiles: Tile[]; total: number; kinds: boolean }): JSX.Element {
+function tilesOf(folder: Part, links: Links, kinds: boolean): Tile[] {
+  const tiles = folder.parts.flatMap((part) =>
+    part.parts.length > 0
+      ? tilesOf(part, links, kinds)
+      : { ...part, parent: kinds ? part.name : folder.name, link: links.to(part) },
+  );
+  const rest = restOf(folder, folder.parts);
+  return rest
+    ? [...tiles, { ...rest, name: null, parent: kinds ? null : folder.name, link: links.toKeysOf(folder) }]
+    : tiles;
+}
+
+type Row = Omit<Tile, "parent"> & { level: number };
+
+function rowsOf(folder: Part, links: Links, total: number, level = 0): Row[] {
+  const listed = folder.parts.slice(0, level === 0 ? LISTED : LISTED_WITHIN);
+  const rows = listed.flatMap((part) => [
+    { ...part, link: links.to(part), level },
+    ...(part.parts.length > 0 && part.bytes >= OPENED_SHARE * total ? rowsOf(part, links, total, level + 1) : []),
+  ]);
+  const rest = restOf(folder, listed);
+  return rest ? [...rows, { ...rest, name: null, link: links.toKeysOf(folder), level }] : rows;
+}
+
+function Largest({ rows, total, kinds }: { rows: Row[]; total: number; kinds: boolean }): JSX.Element {
   return (
-    <Card title="Largest first" aside={tiles.length > LISTED && `The first ${LISTED}`}>
+    <Card title="Largest first">
       <Table headings={[kinds ? "Kind" : "Prefix or key", ">Keys", ">Average", ">Size", ">Share"]}>
-        {tiles.slice(0, LISTED).map(({ name, link, keys, bytes }) => (
+        {rows.map(({ name, link, keys, bytes, level }) => (
           <tr key={`${name} ${link}`}>
             <td class="grow">
-              {name === null ? (
-                <span class="muted">All others</span>
-              ) : (
-                <a href={link}>
-                  <Key name={name} />
-                </a>
-              )}
+              <div style={{ paddingLeft: `${level * 18}px` }}>
+                <a href={link}>{name === null ? <span class="muted">All others</span> : <Key name={name} />}</a>
+              </div>
             </td>
             <td class="number">{count(keys)}</td>
             <td class="number muted">{size(bytes / keys)}</td>
@@ -71,6 +88,11 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
     revision: rev,
     ...(kinds ? { by: "kind" } : { depth }),
   });
+  const links: Links = {
+    to: ({ name, folder }) =>
+      kinds ? undefined : folder ? href("space", { prefix: name, rev }) : href("keys", { key: name, rev }),
+    toKeysOf: ({ name }) => (kinds ? undefined : href("keys", { prefix: name, rev })),
+  };
   return (
     <Page
       title="Space"
@@ -97,7 +119,7 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
       </Toolbar>
       <Await loaded={sizes} waiting="Reading every key. Leaving this view cancels it.">
         {(data) => {
-          const tiles = tilesOf(data, kinds, rev);
+          const tree = treeOf(data, prefix);
           return (
             <>
               <Card>
@@ -124,14 +146,16 @@ export function SpaceView({ params }: { params: Params }): JSX.Element {
                 </div>
                 <Restricted if={data.restricted} />
                 {data.groups.length > 0 ? (
-                  <Treemap tiles={tiles} />
+                  <Treemap tiles={tilesOf(tree, links, kinds)} />
                 ) : (
                   <Empty
                     title={data.keys > 0 ? "None of these keys is a Kubernetes object" : "No key has this prefix"}
                   />
                 )}
               </Card>
-              {data.groups.length > 0 && <Largest tiles={tiles} total={data.bytes} kinds={kinds} />}
+              {data.groups.length > 0 && (
+                <Largest rows={rowsOf(tree, links, data.bytes)} total={data.bytes} kinds={kinds} />
+              )}
             </>
           );
         }}

@@ -10,6 +10,7 @@ import { Card, Page } from "../components/Page";
 import { ChangeBadge, Key, Table } from "../components/parts";
 import { Empty, ErrorNotice, Notice } from "../components/states";
 import { clock, count, plural, size } from "../format";
+import { silent } from "../request";
 import { useSession } from "../session";
 import { href, type Params, parseRevision, parseScope, type Scope } from "../url";
 import { preview } from "../value";
@@ -28,11 +29,19 @@ interface Log {
 
 const EMPTY: Log = { events: [], total: 0, skipped: 0 };
 
+const LOOKS = {
+  connecting: ["warning", "Connecting"],
+  blocked: ["warning", "Not connected"],
+  live: ["good", "Live"],
+  unanswered: ["critical", "No answer"],
+};
+
 function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
   const received = useRef(EMPTY);
   const [log, setLog] = useState(EMPTY);
   const [paused, setPaused] = useState(false);
-  const state = useWatch(scope, from, (events, skipped) => {
+  const [gap, setGap] = useState<[first: number, last: number] | null>(null);
+  const add = (events: WatchEvent[], skipped: number): void => {
     const old = received.current;
     const added = events
       .slice(-KEPT)
@@ -43,6 +52,10 @@ function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
       total: old.total + events.length + skipped,
       skipped: old.skipped + skipped,
     };
+  };
+  const state = useWatch(scope, from, {
+    events: add,
+    gap: (first, last) => setGap((old) => [old?.[0] ?? first, last]),
   });
   useEffect(() => {
     const timer = paused ? undefined : setInterval(() => setLog(received.current), DRAW_MS);
@@ -51,16 +64,13 @@ function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
   const clear = (): void => {
     received.current = EMPTY;
     setLog(EMPTY);
+    setGap(null);
   };
 
   const failed = state instanceof Failure;
-  const [tone, label] = failed
-    ? ["critical", "Ended"]
-    : paused
-      ? ["neutral", "Paused"]
-      : state === "live"
-        ? ["good", "Live"]
-        : ["warning", state === "blocked" ? "Not connected" : "Connecting"];
+  const shown = silent.value ? "unanswered" : state;
+  const [tone, label] =
+    shown instanceof Failure ? ["critical", "Ended"] : paused ? ["neutral", "Paused"] : LOOKS[shown];
   return (
     <Card
       title={
@@ -85,13 +95,18 @@ function Events({ scope, from }: { scope: Scope; from?: number }): JSX.Element {
       }
     >
       {failed && <ErrorNotice error={state} />}
-      {state === "blocked" && (
+      {gap && (
+        <Notice tone="warning" title={`Changes of revisions ${count(gap[0])} to ${count(gap[1])} may be missing`}>
+          They were compacted before the watch had seen them.
+        </Notice>
+      )}
+      {shown === "blocked" && (
         <Notice tone="warning" title="The WebSocket for live changes does not open">
           If other views work, check that a proxy in front of the console passes on the headers Upgrade and Connection.
           The page keeps trying.
         </Notice>
       )}
-      {log.events.length === 0 && !failed && state !== "blocked" && (
+      {log.events.length === 0 && shown === "live" && (
         <Empty title="Waiting for changes" icon={Radio}>
           Puts and deletes appear here as they happen.
         </Empty>

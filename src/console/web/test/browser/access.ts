@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { once } from "node:events";
 import { existsSync } from "node:fs";
-import { createServer } from "node:http";
-import type { AddressInfo } from "node:net";
+import type { Tab } from "../kit/page";
+import { until } from "../kit/programs";
+import { foreignSite } from "../kit/servers";
 import { runCopied } from "../kit/shell";
 import type { Check } from "../kit/suite";
 
@@ -43,10 +43,105 @@ export function access(check: Check): void {
       await tab.sees(/1 key that you may not write|Not all is restored/);
       assert.equal(await tab.page.locator(".notice.good").count(), 0);
 
+      await tab.go("diff", { from: await cluster.put("/private/pay", "more") });
+      await tab.sees("No difference in the keys that you may read");
+
       await tab.link("Users and roles").click();
       await tab.sees("What alice may do");
       await tab.button("Log out").click();
       await tab.sees("Log in to Quorate");
+    },
+    { visitor: true },
+  );
+
+  check(
+    "a logout ends the sessions of all tabs, and the server refuses their tokens",
+    async ({ tab }) => {
+      await tab.logIn("root");
+      await tab.link("Keys").click();
+      const [duplicate, separate, away] = [
+        await tab.another("duplicate"),
+        await tab.another("new"),
+        await tab.another("new"),
+      ];
+      await duplicate.link("Keys").waitFor();
+      for (const other of [separate, away]) {
+        await other.logIn("alice");
+        await other.link("Keys").waitFor();
+      }
+      const tokenOf = ({ page }: Tab): Promise<string | null> =>
+        page.evaluate(() => sessionStorage.getItem("quorate-token"));
+      const tokens = await Promise.all([duplicate, separate, away].map(tokenOf));
+      await away.page.goto(`${tab.base}licenses.txt`);
+
+      await tab.button("Log out").click();
+      await tab.sees("Log in to Quorate");
+      assert.equal(tab.page.url(), tab.base);
+      await away.page.goto(tab.base);
+      for (const other of [duplicate, separate, away]) await other.sees("You have logged out");
+      for (const token of tokens) {
+        const asked = { data: {}, headers: { Authorization: `Bearer ${token}` } };
+        await until(
+          "a refusal",
+          async () => (await tab.page.request.post(`${tab.base}api/cluster`, asked)).status() === 401,
+        );
+      }
+    },
+    { visitor: true, once: true },
+  );
+
+  check(
+    "nothing that one user has typed or opened is shown to the next",
+    async ({ tab, cluster }) => {
+      await cluster.put("/team/handover/open", "stored");
+      await cluster.addUser("dave", "leaving", { "/team/": "READWRITE" });
+      await tab.logIn("dave");
+      await tab.go("keys", { key: "/team/handover/open" });
+      await tab.button("Edit").click();
+      await tab.sees(/^Editing the/);
+      await tab.type(" confidential");
+      await tab.go("keys", { prefix: "/team/confidential/", new: true });
+      await tab.page.getByLabel("New key").fill("/team/confidential/name");
+      await tab.type("confidential");
+      await cluster.call("auth/user/delete", { name: "dave" });
+      await tab.sees("A login is needed");
+
+      await tab.logIn("alice");
+      await tab.sees("alice", ".sidebar");
+      assert.equal(tab.page.url(), tab.base);
+      await tab.go("keys", { key: "/team/handover/open" });
+      await tab.button("Edit").click();
+      await tab.sees("stored");
+      assert.ok(!(await tab.has(/confidential|Continue editing/)));
+    },
+    { visitor: true, once: true },
+  );
+
+  check(
+    "a hidden tab gets no value after its user's rights have ended",
+    async ({ tab, cluster }) => {
+      await cluster.addUser("erin", "watchers", { "/ending/": "READ" });
+      const messages = tab.messages();
+      const endRights = async (path: string, request: object): Promise<void> => {
+        await tab.go("watch", { prefix: "/ending/" });
+        await tab.sees(/^Live$/);
+        await tab.setHidden(true);
+        await cluster.call(path, request);
+        await cluster.put("/ending/key", "too late");
+        await tab.setHidden(false);
+      };
+      await tab.logIn("erin");
+      await endRights("auth/user/changepw", { name: "erin", password: "new" });
+      await tab.sees("A login is needed");
+      await tab.logIn("erin", "new");
+      await endRights("auth/user/revoke", { name: "erin", role: "watchers" });
+      await tab.sees(/^Permission denied$/);
+      assert.ok(!messages.join().includes(btoa("too late")));
+
+      await tab.link("Users and roles").click();
+      await tab.sees("No permissions");
+      await cluster.call("auth/user/grant", { user: "erin", role: "watchers" });
+      await tab.sees("/ending/");
     },
     { visitor: true },
   );
@@ -82,14 +177,10 @@ export function access(check: Check): void {
   });
 
   check("another origin can neither frame nor call it", async ({ tab }) => {
-    const site = createServer((_, response) => response.setHeader("Content-Type", "text/html").end("<body>")).listen(
-      0,
-      "127.0.0.1",
-    );
-    await once(site, "listening");
+    const site = await foreignSite();
     try {
       const other = await tab.page.context().newPage();
-      await other.goto(`http://127.0.0.1:${(site.address() as AddressInfo).port}/`);
+      await other.goto(site.origin);
       const socket = `${tab.base.replace(/^http/, "ws")}api/watch`;
       const connect = (url: string): Promise<string> =>
         new Promise((resolve) => {
@@ -114,11 +205,11 @@ export function access(check: Check): void {
       await other.getByText("Send").click();
       assert.equal((await answer).status(), 403);
 
-      await other.goto(`http://127.0.0.1:${(site.address() as AddressInfo).port}/`);
+      await other.goto(site.origin);
       await other.setContent(`<iframe src="${tab.base}"></iframe>`);
       assert.equal(await other.frames()[1]?.evaluate("location.protocol"), "chrome-error:");
     } finally {
-      site.close().closeAllConnections();
+      site.close();
     }
   });
 }

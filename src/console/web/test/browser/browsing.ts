@@ -71,6 +71,48 @@ export function browsing(check: Check): void {
     await tab.sees(/Secret/, "tbody");
   });
 
+  check(
+    "the space ranks folders as its command does, and each tile leads somewhere",
+    async (context) => {
+      const { tab, cluster } = context;
+      const keys = (count: number, name: (n: number) => string): [string, string][] =>
+        Array.from({ length: count }, (_, n) => [`/rank/${name(n)}`, "v".repeat(100)]);
+      await cluster.putAll([
+        ...keys(1200, (n) => `sessions/${n}/data`),
+        ...keys(500, (n) => (n ? `cache/item-${n}` : "cache/meta/version")),
+        ...keys(200, (n) => `images/thumb/${n}`),
+      ]);
+      await tab.go("space", { prefix: "/rank/" });
+      await tab.sees("Largest first");
+      const ranked = (text: string): string[] => text.match(/\/rank\/[a-z]+\/(?=\s)/g) ?? [];
+      const wanted = ["/rank/sessions/", "/rank/cache/", "/rank/images/"];
+      assert.deepEqual(ranked(await runCopied(context)), wanted);
+      assert.deepEqual(ranked(await tab.page.locator("tbody").innerText()), wanted);
+      await tab.sees("sessions/", ".treemap");
+      assert.equal(await tab.page.locator(".treemap a:not([href])").count(), 0);
+    },
+    { once: true },
+  );
+
+  check(
+    "a long key leaves room for its value, and follows its changes",
+    async ({ tab, cluster }) => {
+      for (const key of [`/long/${"k".repeat(5000)}`, `/long/${"k".repeat(60_000)}`]) {
+        await cluster.put(key, "first value");
+        await tab.go("keys", { key });
+        await tab.sees("first value");
+        const { y = Number.NaN } = (await tab.page.getByText("first value").boundingBox()) ?? {};
+        assert.ok(y < 500, `the value is at ${y}`);
+        await cluster.put(key, "second value");
+        await tab.sees("second value");
+        await tab.link("Watch").last().click();
+        await tab.sees(key.length > 32_768 ? "cannot watch a key of more than" : /^Live$/);
+        await cluster.deletePrefix("/long/");
+      }
+    },
+    { once: true },
+  );
+
   check("a watch shows changes, and a lease its keys", async ({ tab, cluster }) => {
     await tab.go("watch", { prefix: "/live/" });
     await tab.sees(/^Live$/);

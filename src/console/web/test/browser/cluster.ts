@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
-import { Cluster } from "../kit/cluster";
 import { Tab } from "../kit/page";
-import { launchBrowser, QUORATE, TIMEOUT_MS, until } from "../kit/programs";
+import { TIMEOUT_MS, until } from "../kit/programs";
 import { runCopied } from "../kit/shell";
-import type { Check } from "../kit/suite";
+import { type Check, withCluster } from "../kit/suite";
 
 export function cluster(check: Check): void {
   check("the cluster shows its members, live charts and the costliest clients", async ({ tab, etcd }) => {
@@ -69,37 +68,28 @@ export function cluster(check: Check): void {
       // A console that has ended is an error, not stale data.
       await tab.go("cluster");
       await cluster.stop();
-      await tab.sees("The console is not responding");
+      await tab.sees(/(The console|node-1, which serves this page,) does not answer/);
       await tab.sees("No answer", ".sidebar");
     },
     { visitor: true },
   );
 }
 
-export async function privateCa(): Promise<void> {
-  const [browser, cluster] = await Promise.all([
-    launchBrowser(),
-    Cluster.start({ program: QUORATE, size: 2, unknownCa: true }),
-  ]);
-  try {
+export const privateCa = (): Promise<void> =>
+  withCluster({ size: 2, unknownCa: true }, async (cluster, browser) => {
     const tab = await Tab.open(browser, `${cluster.urls[0]}/console/`);
     await tab.sees("Partly checked");
     await tab.sees("Unknown", ".proofs li:has-text('answers as itself')");
     await tab.sees("Set SSL_CERT_FILE", "tr:has-text('node-2')");
-  } finally {
-    await Promise.all([browser.close(), cluster.stop()]);
-  }
-}
+    await tab.sees(/^quorate console --cacert FILE$/, "tr:has-text('node-2')");
+    assert.ok(!(await tab.has("`")));
+  });
 
-export async function split(): Promise<void> {
-  const [browser, cluster] = await Promise.all([launchBrowser(), Cluster.start({ program: QUORATE, size: 3 })]);
-  try {
+export const split = (): Promise<void> =>
+  withCluster({ size: 3 }, async (cluster, browser) => {
     await cluster.restoreAlone(2);
     const tab = await Tab.open(browser, await cluster.console());
     await tab.sees("split into separate clusters: [node-1, node-2] and [node-3]");
     await tab.sees("Critical", ".sidebar");
     await tab.sees("No member may stop");
-  } finally {
-    await Promise.all([browser.close(), cluster.stop()]);
-  }
-}
+  });

@@ -8,7 +8,9 @@ import { browsing } from "./browsing";
 import { cluster, privateCa, split } from "./cluster";
 import { editing } from "./editing";
 import { history } from "./history";
+import { outages } from "./outages";
 import { undo } from "./undo";
+import { visitors } from "./visitors";
 
 for (const [name, door] of Object.entries(DOORS)) {
   const skip = door.program === ETCD && !existsSync(ETCD) && "etcd 3.7.5 is not built: run scripts/peers";
@@ -23,3 +25,5 @@ for (const [name, door] of Object.entries(DOORS)) {
 
 test("members that cannot be checked do not count as healthy", privateCa);
 test("a split cluster is critical", split);
+outages();
+visitors();

@@ -1,15 +1,6 @@
 import assert from "node:assert/strict";
 import { fromText } from "../../src/bytes";
-import type { Tab } from "../kit/page";
 import type { Check } from "../kit/suite";
-
-/** Types at the end of the value's first line. */
-async function type(tab: Tab, text: string): Promise<void> {
-  await tab.page.getByRole("textbox", { name: "Value" }).focus();
-  await tab.page.keyboard.press("Control+Home");
-  await tab.page.keyboard.press("End");
-  await tab.page.keyboard.type(text);
-}
 
 export function editing(check: Check): void {
   check(
@@ -30,13 +21,13 @@ export function editing(check: Check): void {
       ] as const;
       await cluster.putAll(cases.map(([name, value]) => [`/edit/${name}`, value]));
       await tab.go("keys", { key: "/edit/crlf" });
-      await type(tab, "read-only");
+      await tab.type("read-only");
       assert.equal(await tab.button("Save").or(tab.page.locator(".code").getByText("read-only")).count(), 0);
       await tab.button("Edit").click();
       for (const [name, , typed, expected] of cases) {
         await tab.go("keys", { key: `/edit/${name}` });
         await tab.sees(/^Editing the/);
-        await type(tab, typed);
+        await tab.type(typed);
         await tab.button("Save").click();
         await tab.sees("Saved at revision");
         assert.equal(await cluster.get(`/edit/${name}`), expected);
@@ -50,7 +41,7 @@ export function editing(check: Check): void {
     await tab.go("keys", { key: "/race" });
     await tab.button("Edit").click();
     await tab.sees(/^Editing the/);
-    await type(tab, " mine");
+    await tab.type(" mine");
     await cluster.put("/race", "theirs");
     // The page has seen the new value by now, which must not renew its guard.
     await tab.sees("This key has changed since you began");
@@ -64,19 +55,74 @@ export function editing(check: Check): void {
     await tab.sees("first mine");
     await tab.button("Discard").click();
     await tab.sees("theirs");
-    await type(tab, " too");
+    await tab.type(" too");
     await tab.page.keyboard.press("Control+s");
     await tab.sees("Saved at revision");
     assert.equal(await cluster.get("/race"), "theirs too");
   });
 
+  check(
+    "typing goes on after a save, in the form in which it began",
+    async ({ tab, cluster }) => {
+      const cases = [
+        ["text", "a", "b", "c", "abc"],
+        ["json", '{"z":0}', '"a": 1,', '"b": 2,', '{"a":1,"b":2,"z":0}'],
+        // The first save makes a text of it.
+        ["binary", "\xc3", " a9", " 21", "\xc3\xa9!"],
+      ] as const;
+      await tab.go("keys");
+      await tab.button("Edit").click();
+      for (const [name, value, first, second, expected] of cases) {
+        await cluster.put(`/typing/${name}`, value);
+        await tab.go("keys", { key: `/typing/${name}` });
+        await tab.sees(/^Editing the/);
+        await tab.type(first);
+        await tab.page.keyboard.press("Control+s");
+        await tab.sees("Saved at revision");
+        await tab.sees(/^2$/, ".facts div:has-text('Version')");
+        await tab.page.keyboard.type(second);
+        await tab.sees(/^Editing the/);
+        await tab.page.keyboard.press("Control+s");
+        await tab.sees("Saved at revision");
+        assert.equal(await cluster.get(`/typing/${name}`), expected);
+      }
+    },
+    { once: true },
+  );
+
+  check(
+    "a refused delete is no failed save, and a key that is deleted during an edit says so",
+    async ({ tab, cluster }) => {
+      await cluster.put("/doomed", "first");
+      await tab.go("keys", { key: "/doomed" });
+      await tab.button("Edit").click();
+      await tab.button("Delete").click();
+      await cluster.put("/doomed", "second");
+      await tab.button("Delete key").click();
+      await tab.sees("Not deleted. The key has changed");
+      await tab.sees("second");
+      await tab.type(" mine");
+      await tab.sees("second mine");
+      assert.ok(!(await tab.has(/Not saved|has changed/)));
+
+      await cluster.deletePrefix("/doomed");
+      await tab.sees("This key has been deleted since");
+      await tab.button("Save").click();
+      await tab.sees("Not saved: this key has been deleted");
+      await tab.sees("second mine");
+      await tab.button("Discard").click();
+      await tab.sees("This key does not exist");
+    },
+    { once: true },
+  );
+
   check("a key is created only if it is new, and deleted only after a question", async ({ tab, cluster }) => {
-    await cluster.put("/new/taken", "old");
+    await cluster.put("/new/taken", fromText("größe"));
     await tab.go("keys", { prefix: "/new/" });
     await tab.button("Edit").click();
     await tab.link("New key").click();
     await tab.page.getByLabel("New key").fill("/new/taken");
-    await type(tab, "größe");
+    await tab.type("größe");
     await tab.button("Create").click();
     await tab.sees("exists already");
     await tab.page.getByLabel("New key").fill(String.raw`/new/\xfe`);
@@ -85,7 +131,7 @@ export function editing(check: Check): void {
     assert.deepEqual(
       [...(await cluster.read("/new/"))],
       [
-        ["/new/taken", "old"],
+        ["/new/taken", fromText("größe")],
         ["/new/\xfe", fromText("größe")],
       ],
     );
@@ -104,12 +150,13 @@ export function editing(check: Check): void {
       await tab.button("Edit").click();
       await tab.link("New key").click();
       await tab.page.getByLabel("New key").fill("/team/draft/name ");
-      await type(tab, "typed");
+      await tab.type("typed");
       await tab.page.getByRole("tree").getByText("other").click();
       await tab.sees(/^Editing the/);
       // This ends the user's sessions.
       await cluster.call("auth/user/changepw", { name: "bob", password: "new" });
       await tab.sees("Log in to Quorate");
+      await tab.sees("its password has changed");
       await tab.logIn("bob", "new");
       await tab.button("Continue editing").click();
       await tab.sees("typed");

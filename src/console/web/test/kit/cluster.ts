@@ -2,6 +2,7 @@
 import { execFileSync } from "node:child_process";
 import { once } from "node:events";
 import { mkdtempSync, readFileSync, renameSync, rmSync } from "node:fs";
+import { request as plainRequest } from "node:http";
 import { Agent, request } from "node:https";
 import { type AddressInfo, createServer } from "node:net";
 import { tmpdir } from "node:os";
@@ -40,9 +41,11 @@ export function prefixEnd(prefix: Binary): Binary {
   return prefix.slice(0, -1) + String.fromCharCode(prefix.charCodeAt(prefix.length - 1) + 1);
 }
 
-interface Options {
+export interface Options {
   program: string;
   size: number;
+  /** Without TLS. */
+  plain?: boolean;
   /** Clients need a certificate. */
   mutual?: boolean;
   /** The members do not have the CA among those of the system. */
@@ -61,6 +64,7 @@ export class Cluster {
   readonly #consoles: Process[] = [];
   readonly #agent: Agent;
   #token: string | undefined;
+  #start: ((member: number) => Process) | undefined;
   #startAlone: ((member: number) => Process) | undefined;
 
   private constructor() {
@@ -83,10 +87,10 @@ export class Cluster {
     }
   }
 
-  async #launch({ program, size, mutual, unknownCa, flags }: Options): Promise<void> {
+  async #launch({ program, size, plain, mutual, unknownCa, flags }: Options): Promise<void> {
     const ports = await freePorts(2 * size);
     const peers = ports.slice(size).map((port) => `http://127.0.0.1:${port}`);
-    this.urls = ports.slice(0, size).map((port) => `https://127.0.0.1:${port}`);
+    this.urls = ports.slice(0, size).map((port) => `${plain ? "http" : "https"}://127.0.0.1:${port}`);
     const name = (i: number): string => `node-${i + 1}`;
     const start = (i: number): Process =>
       new Process(
@@ -99,8 +103,7 @@ export class Cluster {
           `--listen-peer-urls=${peers[i]}`,
           `--initial-advertise-peer-urls=${peers[i]}`,
           `--initial-cluster=${peers.map((peer, j) => `${name(j)}=${peer}`)}`,
-          `--cert-file=${this.file("leaf.crt")}`,
-          `--key-file=${this.file("leaf.key")}`,
+          ...(plain ? [] : [`--cert-file=${this.file("leaf.crt")}`, `--key-file=${this.file("leaf.key")}`]),
           "--bcrypt-cost=4",
           "--auth-token-ttl=3600",
           // A busy machine must not cause elections.
@@ -112,6 +115,7 @@ export class Cluster {
         unknownCa ? {} : { SSL_CERT_FILE: this.file("ca.crt") },
       );
     this.members = this.urls.map((_, i) => start(i));
+    this.#start = start;
     this.#startAlone = (i) => {
       const [dir, old] = [this.file(name(i)), this.file("old")];
       renameSync(dir, old);
@@ -129,11 +133,15 @@ export class Cluster {
     }
   }
 
-  /** Splits the cluster: the member is restored as a cluster of its own. */
-  async restoreAlone(member: number): Promise<void> {
+  async restart(member: number, start = this.#start): Promise<void> {
     await this.members[member]?.kill();
-    if (this.#startAlone) this.members[member] = this.#startAlone(member);
+    if (start) this.members[member] = start(member);
     await until("a member that serves", () => this.call("kv/range", { key: "AA==" }, member).catch(() => null));
+  }
+
+  /** Splits the cluster: the member is restored as a cluster of its own. */
+  restoreAlone(member: number): Promise<void> {
+    return this.restart(member, this.#startAlone);
   }
 
   file(name: string): string {
@@ -142,7 +150,10 @@ export class Cluster {
 
   async call<Reply = Header>(path: string, body: object, member = 0, token = this.#token): Promise<Reply> {
     const headers = token ? { Authorization: token } : {};
-    const sent = request(`${this.urls[member]}/v3/${path}`, { method: "POST", agent: this.#agent, headers });
+    const [url, options] = [`${this.urls[member]}/v3/${path}`, { method: "POST", headers }];
+    const sent = url.startsWith("https")
+      ? request(url, { ...options, agent: this.#agent })
+      : plainRequest(url, options);
     const [response] = await once(sent.end(JSON.stringify(body)), "response");
     const reply = await json(response);
     if (response.statusCode !== 200) throw new Error(`${path}: ${JSON.stringify(reply)}`);

@@ -43,6 +43,41 @@ export class Tab {
     return tab;
   }
 
+  /** Opens another tab of the same browser. A duplicate has a copy of this one's sessionStorage. */
+  async another(kind: "duplicate" | "new"): Promise<Tab> {
+    const opened = this.page.context().waitForEvent("page");
+    await this.page.evaluate(`void open(${JSON.stringify(this.base)}, "", "${kind === "new" ? "noopener" : ""}")`);
+    return new Tab(await opened, this.base);
+  }
+
+  /** A headless browser has no tabs in the background. */
+  async setHidden(hidden: boolean): Promise<void> {
+    await this.page.evaluate((value) => {
+      Object.defineProperty(document, "hidden", { value, configurable: true });
+      document.dispatchEvent(new Event("visibilitychange", { bubbles: true }));
+    }, hidden);
+  }
+
+  /** Gathers the messages of the WebSockets that open from now on. */
+  messages(): string[] {
+    const all: string[] = [];
+    this.page.on("websocket", (socket) => socket.on("framereceived", ({ payload }) => all.push(String(payload))));
+    return all;
+  }
+
+  /** Types at the end of the value's first line. */
+  async type(text: string): Promise<void> {
+    await this.page.getByRole("textbox", { name: "Value" }).focus();
+    await this.page.keyboard.press("Control+Home");
+    await this.page.keyboard.press("End");
+    await this.page.keyboard.type(text);
+  }
+
+  /** Whether the text is in the page at this moment. */
+  async has(text: string | RegExp): Promise<boolean> {
+    return (await this.page.getByText(text).count()) > 0;
+  }
+
   async logIn(user: string, password = PASSWORD): Promise<void> {
     await this.page.getByLabel("User").fill(user);
     await this.page.getByLabel("Password").fill(password);

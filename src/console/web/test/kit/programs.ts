@@ -58,6 +58,10 @@ export class Process {
     return !running.has(this.#child);
   }
 
+  signal(name: "SIGSTOP" | "SIGCONT"): void {
+    this.#child.kill(name);
+  }
+
   async kill(): Promise<void> {
     if (this.ended) return;
     this.#child.kill("SIGKILL");

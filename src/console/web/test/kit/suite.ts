@@ -2,7 +2,7 @@
 import assert from "node:assert/strict";
 import { after, before, test } from "node:test";
 import type { Browser, BrowserContextOptions } from "playwright-core";
-import { Cluster, PASSWORD } from "./cluster";
+import { Cluster, type Options as ClusterOptions, PASSWORD } from "./cluster";
 import { Tab } from "./page";
 import { ETCD, launchBrowser, QUORATE } from "./programs";
 
@@ -115,4 +115,25 @@ export function checksThrough(door: Door): Check {
       }
     });
   };
+}
+
+/** Runs a test that needs a cluster of its own, by default a single member of Quorate. */
+export async function withCluster(
+  options: Partial<ClusterOptions>,
+  body: (cluster: Cluster, browser: Browser) => Promise<void>,
+): Promise<void> {
+  const [browser, cluster] = await Promise.all([
+    launchBrowser(),
+    Cluster.start({ program: QUORATE, size: 1, ...options }),
+  ]);
+  try {
+    await body(cluster, browser);
+  } catch (error) {
+    for (const page of browser.contexts().flatMap((context) => context.pages())) {
+      console.log(`A page shows: ${(await page.locator("body").innerText()).replace(/\s+/g, " ").slice(0, 1500)}`);
+    }
+    throw error;
+  } finally {
+    await Promise.all([browser.close(), cluster.stop()]);
+  }
 }

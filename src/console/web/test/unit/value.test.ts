@@ -74,6 +74,7 @@ test("indenting JSON changes only white space", () => {
   assert.equal(compact, String.raw`{"id":18446744073709551615,"id":1.0,"s":"a\\\" {,} ","e":{},"l":[[],1]}`);
   for (const value of [text, compact]) assert.equal(fromDraft(toDraft(value)), value);
   assert.throws(() => fromDraft({ ...toDraft(compact), text: "{ a b" }), /not valid JSON/);
+  for (const bare of ["42", "null", '"a b"']) assert.equal(fromDraft({ ...toDraft(compact), text: `${bare}\n` }), bare);
 });
 
 test("deep nesting stays in proportion", () => {

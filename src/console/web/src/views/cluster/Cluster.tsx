@@ -5,14 +5,15 @@ import { seriesColor } from "../../colors";
 import { Command } from "../../components/Command";
 import { Card, Page } from "../../components/Page";
 import { Meter, Stat, Table } from "../../components/parts";
-import { ErrorNotice, Loading, Notice } from "../../components/states";
+import { ErrorNotice, Loading, Notice, Prose } from "../../components/states";
 import { clock, count, duration, latency, percent, plural, size } from "../../format";
+import { silent } from "../../request";
 import { Charts } from "./Charts";
 import { Clients } from "./Clients";
 import { Limits } from "./Limits";
 import { Maintenance } from "./Maintenance";
 import { Proofs } from "./Proofs";
-import { health, nameOf, pollError, samples } from "./samples";
+import { health, nameOf, outdated, pollError, samples } from "./samples";
 
 function space(member: Member): { used: number; quota: number | null; share: number; tone: string } {
   const used = member.metrics?.gauges.quotaUsedBytes ?? member.status?.dbSize ?? 0;
@@ -37,12 +38,18 @@ function Summary({ cluster }: { cluster: Cluster }): JSX.Element {
       <Stat label="Status" value={<span class={`status ${tone}`}>{label}</span>}>
         {cluster.alarms.length > 0
           ? `Alarm: ${[...new Set(cluster.alarms.map(({ alarm }) => alarm))].join(", ")}`
-          : "No alarms"}
+          : !outdated.value && "No alarms"}
       </Stat>
-      <Stat label="Members up" value={`${unknown > 0 ? `${up} to ${up + unknown}` : up} of ${members.length}`}>
-        {leader ? `${nameOf(leader)} is the leader` : "No leader"}
-        {unknown > 0 && `, ${unknown} unknown`}
-      </Stat>
+      {outdated.value ? (
+        <Stat label="Members up" value="Unknown">
+          {leader && `${nameOf(leader)} was the leader`}
+        </Stat>
+      ) : (
+        <Stat label="Members up" value={`${unknown > 0 ? `${up} to ${up + unknown}` : up} of ${members.length}`}>
+          {leader ? `${nameOf(leader)} is the leader` : "No leader"}
+          {unknown > 0 && `, ${unknown} unknown`}
+        </Stat>
+      )}
       <Stat label="Keys" value={gauges?.keys === undefined ? "–" : count(gauges.keys)}>
         {members.some(({ metrics }) => metrics) &&
           plural(
@@ -67,7 +74,7 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
   const { status, metrics } = member;
   const { used, quota, share, tone } = space(member);
   const [stateTone, state] = { up: ["good", "Up"], down: ["critical", "Down"], unknown: ["neutral", "Unknown"] }[
-    member.state
+    outdated.value ? "unknown" : member.state
   ];
   const started = metrics?.gauges.startTime;
   const stored = metrics?.gauges.storedBytes ?? used;
@@ -92,7 +99,7 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
       <td>
         <span class={`status ${stateTone}`}>{state}</span>
         <div class="detail">
-          {started !== undefined && `for ${duration(Math.max(cluster.time / 1000 - started, 0))}`}
+          {started !== undefined && !outdated.value && `for ${duration(Math.max(cluster.time / 1000 - started, 0))}`}
         </div>
       </td>
       <td>
@@ -101,7 +108,11 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
             <div key={url}>{url}</div>
           ))}
         </div>
-        <div class="detail">{status && (member.note ?? `answers in ${latency(status.latencyMs / 1000)}`)}</div>
+        <div class="detail">
+          {status && !outdated.value && (
+            <Prose text={member.note ?? `answers in ${latency(status.latencyMs / 1000)}`} />
+          )}
+        </div>
       </td>
       {status ? (
         <>
@@ -122,7 +133,7 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
         </>
       ) : (
         <td colSpan={4} class="muted grow">
-          {member.note}
+          <Prose text={member.note} />
         </td>
       )}
     </tr>
@@ -131,22 +142,28 @@ function MemberRow({ member, index, cluster }: { member: Member; index: number; 
 
 export function ClusterView(): JSX.Element {
   const cluster = samples.value.at(-1);
-  const subtitle = cluster && `${pollError.value ? "Last seen at" : "Updated"} ${clock(cluster.time)}`;
+  const subtitle = cluster && `${outdated.value ? "Last seen at" : "Updated"} ${clock(cluster.time)}`;
   return (
-    <Page title="Cluster" subtitle={subtitle} command={["endpoint", "status", "--cluster", "--write-out=table"]}>
-      {pollError.value && <ErrorNotice error={pollError.value} />}
+    <Page
+      title="Cluster"
+      subtitle={subtitle}
+      stale={outdated.value}
+      command={["endpoint", "status", "--cluster", "--write-out=table"]}
+    >
+      {pollError.value && !silent.value && <ErrorNotice error={pollError.value} />}
       {!cluster && !pollError.value && <Loading />}
       {cluster && (
         <>
           <Summary cluster={cluster} />
-          {cluster.problems.map(({ severity, member, title, advice, commands }) => (
-            <Notice key={`${member} ${title}`} tone={severity} title={title}>
-              {advice}
-              {commands.map((command) => (
-                <Command key={command.join(" ")} words={command.map(fromText)} />
-              ))}
-            </Notice>
-          ))}
+          {!outdated.value &&
+            cluster.problems.map(({ severity, member, title, advice, commands }) => (
+              <Notice key={`${member} ${title}`} tone={severity} title={title}>
+                <Prose text={advice} />
+                {commands.map((command) => (
+                  <Command key={command.join(" ")} words={command.map(fromText)} />
+                ))}
+              </Notice>
+            ))}
           <Proofs health={cluster.health} />
           <Card title="Members">
             <Table headings={["Name", "State", "Client URL", "Server", ">Applied index", ">Lag", "Space"]}>

@@ -4,7 +4,7 @@ import { fromText } from "../../bytes";
 import { Command } from "../../components/Command";
 import { Card } from "../../components/Page";
 import { Key, Meter, Table } from "../../components/parts";
-import { Await } from "../../components/states";
+import { Await, Prose } from "../../components/states";
 import { count, duration, percent, rate, size } from "../../format";
 import { useCall, useRefresh } from "../../hooks";
 import { useSession } from "../../session";
@@ -99,7 +99,7 @@ function Rules(): JSX.Element | null {
               <div class="padded">
                 {notes.map((note) => (
                   <p key={note} class="muted">
-                    {note}
+                    <Prose text={note} />
                   </p>
                 ))}
                 <Command words={["limit", "list"]} />

@@ -3,8 +3,11 @@ import { computed, signal } from "@preact/signals";
 import { useEffect } from "preact/hooks";
 import type { Cluster, Member } from "../../api";
 import { call, Failure } from "../../client";
+import { silent } from "../../request";
 
 const KEPT_MS = 15 * 60_000;
+/** A poll takes a few seconds if members are down. */
+const OVERDUE_MS = 15_000;
 
 /** Oldest first. */
 export const samples = signal<Cluster[]>([]);
@@ -12,21 +15,37 @@ export const leaderless = computed(() => samples.value.at(-1)?.leader === null);
 /** Why the last poll has failed. */
 export const pollError = signal<Failure | null>(null);
 
+/** A poll is overdue, or was left out because the tab was hidden. */
+const unchecked = signal(false);
+/** The newest sample may no longer be true. */
+export const outdated = computed(() => silent.value || pollError.value !== null || unchecked.value);
+
+const lapse = (): void => {
+  unchecked.value = true;
+};
+
 export function usePolling(milliseconds: number): void {
+  // No poll runs while the page shows the login.
+  useEffect(() => lapse, []);
   useEffect(() => {
     const abort = new AbortController();
     let timer: ReturnType<typeof setTimeout>;
     const poll = async (): Promise<void> => {
-      try {
-        if (!document.hidden) {
-          const sample = await call("cluster", {}, abort.signal);
-          samples.value = [...samples.value.filter((old) => old.time > sample.time - KEPT_MS), sample];
-          pollError.value = null;
-        }
-      } catch (error) {
-        if (!abort.signal.aborted) pollError.value = Failure.from(error);
+      if (document.hidden) {
+        lapse();
+        document.addEventListener("visibilitychange", poll, { once: true, signal: abort.signal });
+        return;
       }
-      if (!abort.signal.aborted) timer = setTimeout(poll, milliseconds);
+      timer = setTimeout(lapse, OVERDUE_MS);
+      const sample = await call("cluster", {}, abort.signal).catch(Failure.from);
+      if (abort.signal.aborted) return;
+      pollError.value = sample instanceof Failure ? sample : null;
+      if (!(sample instanceof Failure)) {
+        samples.value = [...samples.value.filter((old) => old.time > sample.time - KEPT_MS), sample];
+        unchecked.value = false;
+      }
+      clearTimeout(timer);
+      timer = setTimeout(poll, milliseconds);
     };
     void poll();
     return () => {
@@ -38,8 +57,9 @@ export function usePolling(milliseconds: number): void {
 
 export function health(): { tone: "good" | "warning" | "critical" | "neutral"; label: string } {
   const cluster = samples.value.at(-1);
-  if (pollError.value) return { tone: "critical", label: "No answer" };
+  if (silent.value || pollError.value) return { tone: "critical", label: "No answer" };
   if (!cluster) return { tone: "neutral", label: "Connecting" };
+  if (unchecked.value) return { tone: "neutral", label: "Checking" };
   const worst = cluster.problems[0]?.severity;
   // Some problems that refute no claim show only in a member's metrics.
   const isProved = cluster.health.verdict === "proved" && cluster.members.every(({ metrics }) => metrics);

@@ -6,7 +6,7 @@ import { commands } from "../../commands";
 import { RevisionField, ScopeFields, Submit, scopeOf, Toolbar } from "../../components/forms";
 import { Card, Page } from "../../components/Page";
 import { Stat } from "../../components/parts";
-import { Await, Empty } from "../../components/states";
+import { Await, Empty, Restricted } from "../../components/states";
 import { count } from "../../format";
 import { useCall } from "../../hooks";
 import { useSession } from "../../session";
@@ -28,7 +28,7 @@ function Differences({
   const diff = useCall("diff", { key: toBase64(scope.key), prefix: scope.prefix, from, to, limit: 1000 });
   return (
     <Await loaded={diff} waiting="Comparing…">
-      {({ added, changed, deleted, changes, to: revision }) => (
+      {({ added, changed, deleted, changes, restricted, to: revision }) => (
         <>
           {scope.prefix && (
             <div class="card stats">
@@ -51,7 +51,13 @@ function Differences({
               )
             }
           >
-            {changes.length === 0 && <Empty title="No difference" icon={CircleCheck} />}
+            <Restricted if={restricted} />
+            {changes.length === 0 &&
+              (restricted ? (
+                <Empty title="No difference in the keys that you may read" />
+              ) : (
+                <Empty title="No difference" icon={CircleCheck} />
+              ))}
             <Changes
               changes={changes.map(({ type, key, oldSize, newSize }) => ({ type, key, sizes: [oldSize, newSize] }))}
               total={added + changed + deleted}

@@ -1,15 +1,15 @@
 import { Download, FileX } from "lucide-preact";
 import type { JSX } from "preact";
-import { useEffect, useMemo, useState } from "preact/hooks";
+import { useEffect, useMemo, useRef, useState } from "preact/hooks";
 import type { Entry } from "../../api";
 import { type Binary, hexDump, printable, toArray, toBase64, toText } from "../../bytes";
 import { Viewer } from "../../components/Code";
 import { CopyButton } from "../../components/Command";
 import { Facts, LeaseLink, Segments } from "../../components/parts";
 import { Reveal } from "../../components/Reveal";
-import { Await, Empty, Notice } from "../../components/states";
+import { Await, Empty, ErrorNotice, Notice } from "../../components/states";
 import { count, size } from "../../format";
-import { useCall } from "../../hooks";
+import { useCall, useRefresh } from "../../hooks";
 import { separator } from "../../separator";
 import { editing } from "../../session";
 import { href } from "../../url";
@@ -75,35 +75,43 @@ interface Props {
   onWrite: () => void;
 }
 
-function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }): JSX.Element {
-  const stored = useMemo(() => storedOf(entry), [entry.value, entry.object]);
+function Contents({ name, revision, entry, onWrite }: Props & { entry: Entry | null }): JSX.Element {
+  const stored = useMemo(() => entry && storedOf(entry), [entry?.value, entry?.object]);
   const wanted = editing.value && !revision;
-  const kubernetes = useMemo(() => wanted && show(name, stored).kubernetes, [wanted, stored]);
+  const edited = !revision && unsaved.value.has(name);
+  const kubernetes = useMemo(() => wanted && stored && show(name, stored).kubernetes, [wanted, stored]);
   return (
     <>
-      <Facts
-        facts={{
-          Size: size(stored.value.length),
-          Version: count(entry.version),
-          "Create revision": count(entry.createRevision),
-          "Mod revision": (
-            <a href={href("history", { key: name, rev: entry.modRevision })}>{count(entry.modRevision)}</a>
-          ),
-          Lease: entry.lease ? <LeaseLink id={entry.lease} /> : "None",
-        }}
-      />
+      {entry && stored && (
+        <Facts
+          facts={{
+            Size: size(stored.value.length),
+            Version: count(entry.version),
+            "Create revision": count(entry.createRevision),
+            "Mod revision": (
+              <a href={href("history", { key: name, rev: entry.modRevision })}>{count(entry.modRevision)}</a>
+            ),
+            Lease: entry.lease ? <LeaseLink id={entry.lease} /> : "None",
+          }}
+        />
+      )}
       {kubernetes && (
         <Notice tone="info" title="Kubernetes objects are read-only">
           An edit here would bypass the checks of the API server. Use kubectl.
         </Notice>
       )}
-      {!wanted && !revision && unsaved.value.has(name) && (
+      {!wanted && edited && (
         <Notice tone="warning" title="You have unsaved changes to this key. Press Edit to continue." />
       )}
-      {wanted && !kubernetes ? (
+      {/* A key that is deleted during an edit keeps its editor, so that the text is not lost. */}
+      {wanted && !kubernetes && (entry || edited) ? (
         <EditKey name={name} entry={entry} onWrite={onWrite} />
-      ) : (
+      ) : stored ? (
         <Value name={name} stored={stored} />
+      ) : (
+        <Empty title={revision ? "This key did not exist then" : "This key does not exist"} icon={FileX}>
+          If it was deleted, its <a href={href("history", { key: name })}>history</a> can bring it back.
+        </Empty>
       )}
     </>
   );
@@ -111,6 +119,8 @@ function Existing({ name, revision, entry, onWrite }: Props & { entry: Entry }):
 
 /** A busy key is read again at most this often. */
 const REFRESH_MS = 500;
+/** How often a key is read while no watch follows it. */
+const POLL_MS = 3000;
 
 export function KeyPane(props: Props): JSX.Element {
   const { name, revision, round } = props;
@@ -120,31 +130,31 @@ export function KeyPane(props: Props): JSX.Element {
   const [changedAt, setChangedAt] = useState(0);
   const readAt = loaded.data?.revision;
   useEffect(() => setFrom((old) => old ?? (readAt && readAt + 1)), [readAt]);
-  useWatch(revision || !from ? null : scope, from, (events) => setChangedAt((old) => events.at(-1)?.revision ?? old));
+  const watch = useWatch(revision || !from ? null : scope, from, {
+    events: (events) => setChangedAt((old) => events.at(-1)?.revision ?? old),
+    gap: (_, last) => setChangedAt(last),
+  });
   const stale = readAt !== undefined && changedAt > readAt;
   useEffect(() => {
     const timer = stale ? setTimeout(loaded.reload, REFRESH_MS) : undefined;
     return () => clearTimeout(timer);
   }, [stale, readAt]);
+  useRefresh(loaded, POLL_MS, !revision && (watch !== "live" || loaded.error !== null));
   useEffect(() => void ((loaded.data || loaded.error) && loaded.reload()), [round]);
 
-  // A key that is deleted during an edit keeps its editor, so that the text is not lost.
-  const edited = editing.value && !revision ? unsaved.value.get(name)?.base : undefined;
+  // During an outage the last value stays, and with it the editor.
+  const last = useRef(loaded.data);
+  if (loaded.error?.code !== "unavailable") last.current = loaded.data;
+  const outage = last.current && loaded.error;
   return (
     <>
       <PaneHead scope={scope} revision={revision} />
-      <Await loaded={loaded}>
-        {({ entry }) => {
-          const shown = entry ?? edited;
-          return shown ? (
-            <Existing {...props} entry={shown} />
-          ) : (
-            <Empty title={revision ? "This key did not exist then" : "This key does not exist"} icon={FileX}>
-              If it was deleted, its <a href={href("history", { key: name })}>history</a> can bring it back.
-            </Empty>
-          );
-        }}
-      </Await>
+      {outage && <ErrorNotice error={outage} title="This may be out of date" />}
+      <div class={outage ? "stale" : undefined}>
+        <Await loaded={outage ? { ...loaded, data: last.current, error: null } : loaded}>
+          {({ entry }) => <Contents {...props} entry={entry} />}
+        </Await>
+      </div>
     </>
   );
 }

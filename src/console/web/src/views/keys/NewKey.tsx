@@ -1,27 +1,27 @@
 import { signal } from "@preact/signals";
 import type { ComponentChildren, JSX } from "preact";
-import { useState } from "preact/hooks";
+import { useRef, useState } from "preact/hooks";
 import { type Binary, fromText, parsePrintable, printable, toBase64 } from "../../bytes";
-import { call } from "../../client";
+import { call, Failure } from "../../client";
 import { Editor } from "../../components/Code";
 import { Key } from "../../components/parts";
 import { ErrorNotice, Notice } from "../../components/states";
 import { useAction } from "../../hooks";
+import { guardUnsaved } from "../../login";
 import { navigate } from "../../router";
 import { editing } from "../../session";
 import { href } from "../../url";
+import { Uncertain, write } from "./write";
 
 interface Typed {
   name: string;
   text: string;
 }
 
-/** New keys by their folder. They outlast a look at another view, and a new login. */
+/** New keys by their folder. They outlast a look at another view, and a new login of the same user. */
 const unsaved = signal(new Map<Binary, Typed>());
 
-addEventListener("beforeunload", (event) => {
-  if (unsaved.value.size > 0) event.preventDefault();
-});
+guardUnsaved(() => unsaved.value.size > 0);
 
 function setUnsaved(prefix: Binary, typed: Typed | null): void {
   const all = new Map(unsaved.value);
@@ -70,6 +70,8 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
   const change = (part: Partial<Typed>): void => setUnsaved(prefix, { ...typed(), ...part });
   const { name, text } = typed();
   const [questioned, setQuestioned] = useState<string | null>(null);
+  /** The key that did not exist before an attempt of this form. */
+  const absent = useRef<Binary | null>(null);
   const create = (event?: Event): void => {
     event?.preventDefault();
     const visible = spelled(name, folder);
@@ -80,7 +82,12 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
     }
     action.run(async () => {
       const key = parsePrintable(name);
-      await call("put", { key: toBase64(key), value: toBase64(fromText(text)), modRevision: 0 });
+      // `write` would take an older key with the same value for its own.
+      if (absent.current !== key && (await call("get", { key: toBase64(key) })).entry) {
+        throw new Failure({ code: "changed", message: "the key exists already", hint: null });
+      }
+      absent.current = key;
+      await write(toBase64(key), toBase64(fromText(text)), 0);
       setUnsaved(prefix, null);
       onWrite();
       navigate("keys", { key });
@@ -115,11 +122,13 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
       )}
       {action.error?.code === "changed" ? (
         <Notice tone="critical" title="Not created: this key exists already" />
+      ) : action.error?.uncertain && absent.current === parsePrintable(name) ? (
+        <Uncertain done="created" cause={action.error} />
       ) : (
         action.error && <ErrorNotice error={action.error} />
       )}
       <div class="value-bar muted small">Value</div>
-      <Editor initial={{ language: "text", text }} onChange={(to) => change({ text: to })} onSave={create} />
+      <Editor value={{ language: "text", text }} onChange={(to) => change({ text: to })} onSave={create} />
     </>
   );
 }

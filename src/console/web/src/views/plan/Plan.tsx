@@ -2,7 +2,6 @@
 import { Undo2 } from "lucide-preact";
 import type { ComponentChildren, JSX } from "preact";
 import { useState } from "preact/hooks";
-import { Unreachable } from "../../client";
 import { Stat } from "../../components/parts";
 import { ErrorNotice, Loading, Notice } from "../../components/states";
 import { count, plural } from "../../format";
@@ -92,7 +91,10 @@ function Question({ planning, shown, title, effect, tone }: Props & { shown: Sho
           <Notice
             tone="warning"
             title={
-              action.error instanceof Unreachable ? "A part may have been written" : "This attempt has written nothing"
+              // A plan is gone once it is written, and a browser repeats a request whose connection breaks.
+              action.error.uncertain || action.error.code === "not_found"
+                ? "A part may have been written"
+                : "This attempt has written nothing"
             }
             action={
               <button type="button" class="button" onClick={planning.again}>
