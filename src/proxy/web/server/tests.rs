@@ -46,7 +46,7 @@ async fn a_page_has_its_length_and_a_date() {
     tokio::spawn(connection);
     let mut client = client.ready().await.unwrap();
     for method in [Method::GET, Method::HEAD] {
-        let request = Request::builder().method(&method).uri("http://proxy/");
+        let request = Request::builder().method(&method).uri("http://localhost/");
         let (response, _) = client.send_request(request.body(()).unwrap(), true).unwrap();
         let response = timeout(TIMEOUT, response).await.unwrap().unwrap();
         assert_eq!(response.headers()["content-length"], "4");
