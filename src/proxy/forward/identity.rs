@@ -1,10 +1,12 @@
 //! Keeps members from taking the proxy's certificate, or their own, for the identity of its clients.
 //!
 //! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot
-//! refuse such a certificate as the gRPC proxy does, because v2 clients of etcd's proxy rely on it.
+//! refuse such a certificate as the gRPC proxy does, because etcd's proxy takes it.
 
 use std::path::Path;
 
+use http::header::AUTHORIZATION;
+use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use quorate_net::tls::common_name_in;
 
@@ -14,6 +16,21 @@ use quorate_net::tls::common_name_in;
 pub(super) fn withhold_name(headers: &mut HeaderMap) {
     const RELAYED: HeaderName = HeaderName::from_static("grpcgateway-accept");
     headers.insert(RELAYED, HeaderValue::from_static("application/grpc"));
+}
+
+pub(super) fn has_name(cert: &Path) -> bool {
+    common_name_in(cert).is_some()
+}
+
+/// Gives a v2 request without a login one that fails. A member looks at the certificate only if
+/// there is no login, and at neither while v2 authentication is off. It has no way to ask for the
+/// rights of a guest.
+pub(super) fn withhold_v2_name(request: &mut Parts) {
+    let is_other = ["/v3", "/console"].iter().any(|api| request.uri.path().starts_with(api));
+    let login = request.headers.get(AUTHORIZATION);
+    if !is_other && login.is_none_or(|it| it.as_bytes().trim_ascii().is_empty()) {
+        request.headers.insert(AUTHORIZATION, HeaderValue::from_static("None"));
+    }
 }
 
 /// Marks a JSON call as one, for the gRPC server behind etcd's gateway. The gateway dials that
@@ -29,13 +46,19 @@ pub(super) fn withhold_members_name(headers: &mut HeaderMap) {
 /// Tells the operator which clients act as the user that `cert` names.
 pub(super) fn report(cert: &Path, is_lent: bool) {
     let Some(name) = common_name_in(cert) else { return };
-    let text = if is_lent {
-        "with authentication, every gRPC or v2 client without a login has the rights of the user that the \
-         proxy's certificate names. Remove --proxy-allow-cert-common-name to make gRPC clients log in"
+    if is_lent {
+        tracing::warn!(
+            "common-name" = name,
+            path = %cert.display(),
+            "with authentication, every gRPC or v2 client without a login has the rights of the user that the \
+             proxy's certificate names. Remove --proxy-allow-cert-common-name to make them log in"
+        );
     } else {
-        "with authentication, v2 clients without a login have the rights of the user that the proxy's \
-         certificate names, as with etcd's proxy. gRPC clients have to log in, unless \
-         --proxy-allow-cert-common-name is set"
-    };
-    tracing::warn!("common-name" = name, path = %cert.display(), "{text}");
+        tracing::info!(
+            "common-name" = name,
+            path = %cert.display(),
+            "with authentication, v2 and gRPC clients have to log in, unless \
+             --proxy-allow-cert-common-name gives them the user of the proxy's certificate"
+        );
+    }
 }

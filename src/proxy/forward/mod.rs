@@ -192,6 +192,7 @@ impl Settings {
             clients: (0..threads).map(|_| Mutex::default()).collect(),
             is_readonly: self.is_readonly,
             withholds_name: !self.lends_certificate && !self.security.cert.as_os_str().is_empty(),
+            withholds_v2_name: !self.lends_certificate && identity::has_name(&self.security.cert),
             failure_wait: self.failure_wait,
             metrics: Metrics::default(),
         })))

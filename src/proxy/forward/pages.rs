@@ -130,6 +130,9 @@ impl Inner {
             })?),
         };
         prepare(&mut parts, origin.address.ip());
+        if self.withholds_v2_name {
+            identity::withhold_v2_name(&mut parts);
+        }
         let path = parts.uri.path();
         let only_reads = || read_only::is_reading_request(&parts.method, path, content.whole());
         if self.is_readonly && !only_reads() {

@@ -39,6 +39,8 @@ pub(super) struct Inner {
     pub(super) is_readonly: bool,
     /// Whether members have to ignore the name in the proxy's certificate.
     pub(super) withholds_name: bool,
+    /// The same for the v2 API, if the certificate has a name.
+    pub(super) withholds_v2_name: bool,
     pub(super) failure_wait: Duration,
     pub(super) metrics: Metrics,
 }

@@ -125,17 +125,40 @@ fn json_clients_never_get_the_rights_of_the_members_certificate() {
     }
 }
 
-/// etcd 3.4's proxy does the same, and applications rely on it.
 #[test]
-fn v2_clients_keep_the_rights_of_its_certificate() {
-    run(async {
+fn v2_clients_get_the_rights_of_its_certificate_only_by_a_flag() {
+    let old = needs::Need::Etcd34.is_met().then(|| "etcd".into());
+    for program in [Some(std::path::PathBuf::from(binary())), old].into_iter().flatten() {
         let deck = Deck::new();
-        let cluster = member(&deck, Program::Quorate, &["--enable-v2=true"]).await;
-        let front = proxy_as_root(&deck, &cluster, &[]).await;
-        let root = r#"{"user":"root","password":"secret"}"#;
-        let added = send(front.address, "PUT", "/v2/auth/users/root", root);
-        assert_eq!(added.status, 201, "{added:?}");
-        assert_eq!(http(front.address, "PUT", "/v2/auth/enable", &[]).status, 200);
-        assert_eq!(http(front.address, "GET", "/v2/auth/users", &[]).status, 200);
-    });
+        let mut setup = Setup { client_scheme: "https", ..Setup::of(&program, &CHEAP) };
+        setup.args.extend(deck.client_args().into_iter().chain(["--enable-v2=true".to_owned()]));
+        let _member = setup.start();
+        run(async {
+            let shown =
+                deck.peer_args(&deck.write(&deck.signer.issue(&Leaf::named("root")), "root"));
+            let start = async |dir: &str, more: &[&str]| {
+                let flags = ["--proxy=on"].into_iter().chain(shown.iter().map(String::as_str));
+                let flags = Vec::from_iter(flags.chain(more.iter().copied()));
+                proxy(&deck.path().join(dir), &format!("m={}", setup.peer_url()), &flags).await
+            };
+            let front = start("front", &[]).await;
+            let root = r#"{"user":"root","password":"secret"}"#;
+            let added = send(front.address, "PUT", "/v2/auth/users/root", root);
+            assert_eq!(added.status, 201, "{program:?}: {added:?}");
+            assert_eq!(http(front.address, "PUT", "/v2/auth/enable", &[]).status, 200);
+            let login = ("Authorization", "Basic cm9vdDpzZWNyZXQ=");
+            for (headers, status) in [
+                (&[][..], 401),
+                (&[("Authorization", "")], 401),
+                (&[login, ("Connection", "Authorization")], 401),
+                (&[login], 200),
+            ] {
+                let answer =
+                    http_with(front.address, "GET", "/v2/auth/users", headers, "").unwrap();
+                assert_eq!(answer.status, status, "{program:?} {headers:?}");
+            }
+            let lender = start("lender", &["--proxy-allow-cert-common-name"]).await;
+            assert_eq!(http(lender.address, "GET", "/v2/auth/users", &[]).status, 200);
+        });
+    }
 }
