@@ -54,16 +54,12 @@ pub(super) struct Defragmentation {
 }
 
 impl Member {
-    /// Like [`Member::defragment`], but does not join a run that is older than the last compaction,
-    /// since that may keep compacted values.
+    /// Like [`Member::defragment`], but waits for the end of the last compaction, and does not
+    /// join an older run, since that may keep compacted values.
     pub async fn defragment_after_compaction(self: &Arc<Self>) -> Result<(), Status> {
-        let now = self.now();
-        let (at, compresses) = (now.store.compact_revision(), now.engine.compression().is_some());
-        drop(now);
-        if compresses {
-            // A defragmentation learns its dictionary from the rows that it finds at its start.
-            self.compacted(at).await?;
-        }
+        let at = self.now().store.compact_revision();
+        // Otherwise the copy, or a new dictionary, would take rows that are yet to be removed.
+        self.compacted(at).await?;
         let last = self.defragmentation.result.lock().clone();
         if let Some(mut last) = last
             && self.defragmentation.compacted.load(Ordering::Relaxed) < at
