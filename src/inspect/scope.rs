@@ -7,7 +7,7 @@ use quorate_proto::authpb::permission::Type;
 use quorate_proto::etcdserverpb::{AuthRoleGetRequest, AuthUserGetRequest, RangeRequest};
 use quorate_proto::quoratepb as pb;
 
-use crate::error::{OUT_OF_RANGE, PERMISSION_DENIED};
+use crate::error::{OUT_OF_RANGE, PERMISSION_DENIED, UNIMPLEMENTED};
 use crate::span::{Span, Spans};
 use crate::{Error, Inspector, Keys, Revisions};
 
@@ -101,8 +101,18 @@ impl Inspector {
             // Assume that the span is writable too. If it is not, the first write fails.
             _ => return Ok([(); 2].map(|()| Spans(vec![span.clone()]))),
         };
+        let user = match self.call(methods::USER_GET, &AuthUserGetRequest { name }).await {
+            Err(error) if error.code() == UNIMPLEMENTED => {
+                return Err(Error::Invalid(
+                    "your roles do not allow all of these keys, and a proxy with a namespace does not \
+                     show which: name a prefix that you may read in full"
+                        .into(),
+                ));
+            }
+            user => user?,
+        };
         let mut granted = Vec::new();
-        for role in self.call(methods::USER_GET, &AuthUserGetRequest { name }).await?.roles {
+        for role in user.roles {
             granted.extend(self.call(methods::ROLE_GET, &AuthRoleGetRequest { role }).await?.perm);
         }
         Ok([Type::Read, Type::Write].map(|wanted| {

@@ -164,7 +164,9 @@ async fn agrees(
 fn warn(index: u64, needs_write: bool) {
     let first = match needs_write {
         true => "write any key through an etcd member, as a user if authentication is on",
-        false => "start the members that are down, and remove those that have lost their data",
+        false => {
+            "start the members that are down, and remove those that need a snapshot or a repair"
+        }
     };
     let remedy =
         format!("{first}; if this line then recurs, replace this member with an empty one");
