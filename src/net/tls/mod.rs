@@ -23,6 +23,7 @@ mod handshake_limit;
 mod multi_prime;
 mod names;
 mod odd_name;
+mod open_connections;
 mod own;
 pub mod pem;
 mod reload;

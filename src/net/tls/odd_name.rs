@@ -8,7 +8,7 @@
 use std::borrow::Cow;
 use std::io;
 use std::pin::Pin;
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll, ready};
 
 use bytes::Bytes;
@@ -16,6 +16,8 @@ use rustls::crypto::{CipherSuiteCommon, CryptoProvider, aws_lc_rs, hash};
 use rustls::pki_types::ServerName;
 use rustls::{SupportedCipherSuite, Tls12CipherSuite, Tls13CipherSuite};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::open_connections::OpenConnection;
 
 /// The length of a record's header.
 const HEADER: usize = 5;
@@ -146,12 +148,14 @@ pub struct HelloFilter<IO> {
     /// Whether another ClientHello that needs a change may follow.
     is_looking: bool,
     has_hidden: bool,
+    /// Set after the handshake, if the client's certificate can be revoked.
+    pub(super) open: Option<Arc<OpenConnection>>,
 }
 
 impl<IO> HelloFilter<IO> {
     pub(super) fn new(io: IO) -> Self {
         let (partial, ready) = Default::default();
-        HelloFilter { io, partial, ready, is_looking: true, has_hidden: false }
+        HelloFilter { io, partial, ready, is_looking: true, has_hidden: false, open: None }
     }
 
     pub(super) fn has_hidden(&self) -> bool {
@@ -191,6 +195,7 @@ impl<IO: AsyncRead + Unpin> AsyncRead for HelloFilter<IO> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let this = self.get_mut();
+        this.open.as_ref().map_or(Ok(()), |open| open.check_read(cx))?;
         while this.is_looking && this.ready.is_empty() {
             let mut space = [0; 2048];
             let missing = this.missing().min(space.len());
@@ -221,6 +226,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for HelloFilter<IO> {
         cx: &mut Context<'_>,
         buf: &[u8],
     ) -> Poll<io::Result<usize>> {
+        self.open.as_ref().map_or(Ok(()), |open| open.check_write(cx))?;
         Pin::new(&mut self.io).poll_write(cx, buf)
     }
 
@@ -229,6 +235,7 @@ impl<IO: AsyncWrite + Unpin> AsyncWrite for HelloFilter<IO> {
         cx: &mut Context<'_>,
         slices: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
+        self.open.as_ref().map_or(Ok(()), |open| open.check_write(cx))?;
         Pin::new(&mut self.io).poll_write_vectored(cx, slices)
     }
 

@@ -8,6 +8,9 @@
 //! So no connection is accepted with files that are more than a second out of date, an idle member
 //! does no work, and a connection storm costs one check per second. A hung disk delays a handshake
 //! only for a limited time, after which the old state is used.
+//!
+//! A revocation also concerns open connections, so a server with a revocation list checks once a
+//! second while it has any.
 
 use std::io;
 use std::sync::Arc;
@@ -111,6 +114,25 @@ impl<S: Send + Sync + 'static> Reloader<S> {
             looking: AtomicBool::new(false),
             born: Instant::now(),
         }))
+    }
+
+    /// Starts a thread that checks the files once a second, whenever `is_needed`. It ends after the
+    /// reloader.
+    pub(super) fn look_while(
+        &self,
+        is_needed: impl Fn() -> bool + Send + 'static,
+    ) -> io::Result<()> {
+        let inner = Arc::downgrade(&self.0);
+        let run = move || {
+            loop {
+                std::thread::sleep(INTERVAL);
+                let Some(inner) = inner.upgrade() else { return };
+                if is_needed() && !inner.looking.swap(true, Ordering::AcqRel) {
+                    inner.look();
+                }
+            }
+        };
+        std::thread::Builder::new().name("revocations".to_owned()).spawn(run).map(drop)
     }
 
     /// Returns the state, first checking the files if the last check is more than a second old.

@@ -19,6 +19,7 @@ use super::crl::RevocationLists;
 use super::files::{CaCerts, Identity, Pair, Source, WatchedFiles};
 use super::handshake_error::{Refusal, readable_error, reason, refusal};
 use super::odd_name::{self, HelloFilter};
+use super::open_connections::OpenConnections;
 use super::own::OwnCertificate;
 use super::reload::{self, Observer, ReloadReport, Reloader};
 use super::verify::{AllowedNames, ClientVerifier, Expiries, with_expiries};
@@ -49,6 +50,8 @@ struct State {
     for_hidden_name: Arc<ServerConfig>,
     /// `None` if no client certificate is requested.
     clients: Option<Arc<ClientVerifier>>,
+    /// `None` without a revocation list.
+    open: Option<Arc<OpenConnections>>,
 }
 
 /// The files from which [`State`] is made.
@@ -57,6 +60,7 @@ struct Files {
     identity: WatchedFiles<Identity>,
     ca_certs: Option<CaCerts>,
     revoked: Option<WatchedFiles<RevocationLists>>,
+    open: Arc<OpenConnections>,
     has_fault: Cell<bool>,
 }
 
@@ -70,7 +74,8 @@ impl Files {
             return Err(TlsError::NobodyTrusted { flag: source.flag, whom: "clients" });
         }
         let revoked = settings.revoked.as_ref().map(Source::revoked).transpose()?;
-        Ok(Files { settings, identity, ca_certs, revoked, has_fault: Cell::new(false) })
+        let (open, has_fault) = Default::default();
+        Ok(Files { settings, identity, ca_certs, revoked, open, has_fault })
     }
 
     fn config(
@@ -137,6 +142,11 @@ impl reload::Files for Files {
 
     fn build(&self) -> Result<State, String> {
         let Files { settings, .. } = self;
+        // This comes first, so that a certificate that is refused has no open connection either.
+        let open = self.revoked.as_ref().map(|list| {
+            self.open.enforce(list.value());
+            self.open.clone()
+        });
         let clients = self.ca_certs.as_ref().map(|ca_certs| {
             Arc::new(ClientVerifier::new(
                 ca_certs.value().clone(),
@@ -155,7 +165,7 @@ impl reload::Files for Files {
         )?;
         settings.observer.shows("server", self.identity.value().not_after_s);
         self.examine();
-        Ok(State { config, for_hidden_name, clients })
+        Ok(State { config, for_hidden_name, clients, open })
     }
 }
 
@@ -205,7 +215,13 @@ impl Server {
     pub fn new(settings: ServerSettings) -> Result<Server, TlsError> {
         let files = Files::open(settings)?;
         let state = reload::Files::build(&files).map_err(TlsError::Library)?;
-        Ok(Server(Arc::new(Reloader::new(files, Some(state)))))
+        let open = state.open.clone();
+        let reloader = Reloader::new(files, Some(state));
+        if let Some(open) = open {
+            let started = reloader.look_while(move || open.prune());
+            started.map_err(|error| TlsError::Library(error.to_string()))?;
+        }
+        Ok(Server(Arc::new(reloader)))
     }
 
     /// Performs the handshake. The caller has to apply a timeout, see
@@ -236,7 +252,7 @@ impl Server {
         let config = if start.io.has_hidden() { &state.for_hidden_name } else { &state.config };
         let handshake = readable_error(start.into_stream(config.clone()));
         let (stream, mut expiries) = with_expiries(handshake).await;
-        let stream = stream?;
+        let mut stream = stream?;
         let (_, connection) = stream.get_ref();
         let Some(clients) = &state.clients else {
             return Ok(AcceptedTls { stream: Box::new(stream), leaf: None, expiries });
@@ -248,6 +264,8 @@ impl Server {
             expiries = Some(judged.map_err(refused)?);
         }
         let leaf = chain.first().cloned();
+        let open = state.open.as_ref().map(|all| all.add(chain.to_vec(), clients.clone()));
+        stream.get_mut().0.open = open;
         Ok(AcceptedTls { stream: Box::new(stream), leaf, expiries })
     }
 }

@@ -25,7 +25,7 @@ use x509_parser::prelude::FromDer;
 use super::TlsError;
 use super::certificate::{Certificate, Expiry};
 use super::chain::{Purpose, VerifyError, VerifyOptions};
-use super::crl::RevocationLists;
+use super::crl::{CrlError, RevocationLists};
 use super::files::Roots;
 use super::handshake_error::{NotAllowed, Refusal};
 use super::odd_name;
@@ -237,6 +237,24 @@ impl ClientVerifier {
             list.check(chain).map_err(revoked)?;
         }
         Ok(Expiries { leaf: Expiry::of(&read_leaf), ca })
+    }
+
+    pub(super) fn has_list(&self, list: &Arc<RevocationLists>) -> bool {
+        self.revoked.as_ref().is_some_and(|own| Arc::ptr_eq(own, list))
+    }
+
+    /// Whether `list` revokes a chain that this verifier has accepted at the time `at`, or the
+    /// trusted CAs on which that chain depends.
+    pub(super) fn is_revoked_by(
+        &self,
+        list: &RevocationLists,
+        chain: &[CertificateDer<'_>],
+        at: UnixTime,
+    ) -> bool {
+        let ca_certs = self.ca_certs.without(list);
+        matches!(list.check(chain), Err(CrlError::Revoked(_)))
+            || !Arc::ptr_eq(&ca_certs, &self.ca_certs)
+                && ClientVerifier { ca_certs, ..self.clone() }.judge(chain, at).is_err()
     }
 }
 

@@ -567,6 +567,38 @@ async fn nobody_passes_once_the_only_ca_is_revoked() {
 }
 
 #[tokio::test]
+async fn only_a_revocation_ends_an_open_connection() {
+    needs::require!(Slow);
+    let mut rig = Rig::demanding();
+    let middle = rig.ca.intermediate("between");
+    let [alice, bob] = ["alice", "bob"].map(|name| rig.ca.issue(&Leaf::client(name)));
+    // This chain lacks its CA, which is trusted itself.
+    let carol = middle.issue(&Leaf::client("carol"));
+    let leaf = carol.chain.split_inclusive("-----END CERTIFICATE-----\n").next().unwrap();
+    let middle_der = CertificateDer::from_pem_slice(middle.pem.as_bytes()).unwrap();
+    let serial = X509Certificate::from_der(&middle_der).unwrap().1.raw_serial().to_vec();
+    let carol = Issued { chain: leaf.to_owned(), serial, ..carol.clone() };
+    replace(&rig.path("both.crt"), format!("{}{}", rig.ca.pem, middle.pem).as_bytes());
+    rig.config.client_tls.trusted_ca_file = rig.path("both.crt");
+    rig.revoke(&rig.ca.revoke(&[]));
+    let server = rig.server();
+    let open = async |shown| connect(&server, &Arc::new(client(&rig.ca, Some(shown)))).await;
+    let mut stays = open(&bob).await.unwrap();
+    let ending = [open(&alice).await.unwrap(), open(&carol).await.unwrap()];
+
+    // No new connection makes the server look at the file.
+    replace(&rig.path("crl"), &rig.ca.revoke(&[&alice, &carol]));
+    for mut ended in ending {
+        let read = tokio::time::timeout(launcher::TIMEOUT, ended.server.stream.read_u8()).await;
+        assert_eq!(read.unwrap().unwrap_err().to_string(), "certificate revoked");
+        assert!(ended.server.stream.write_all(b"secret").await.is_err());
+    }
+    std::fs::remove_file(rig.path("crl")).unwrap();
+    until(async || open(&bob).await.err()).await;
+    stays.talk().await;
+}
+
+#[tokio::test]
 async fn sessions_are_resumed_but_not_past_what_changed() {
     for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
         let mut rig = Rig::demanding();
