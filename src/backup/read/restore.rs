@@ -20,7 +20,9 @@ use quorate_core::types::{ClusterId, MemberId};
 use quorate_storage::FileError;
 use quorate_storage::offline::directory::copy::{check_free_space, sync_dir};
 use quorate_storage::offline::job::Job;
-use quorate_storage::offline::restore::{Plan, Restored, Staging, raise_revision};
+use quorate_storage::offline::restore::{
+    Plan, Restored, Staging, raise_auth_revision, raise_revision,
+};
 
 use super::past::empty_engine;
 use super::{Backup, Listed, Replayer, Replica};
@@ -202,6 +204,8 @@ impl Replica {
             Bump::To(safe) => safe.saturating_sub(revision).max(0) as u64,
         };
         raise_revision(&mut batch, revision, bump)?;
+        let raised = raise_auth_revision(&mut batch, &*self.state.engine.view()?, bump);
+        raised.map_err(|error| self.state.engine.failed(error))?;
         let committed = self.state.engine.engine.commit(&batch, Durability::Buffered);
         committed.map_err(|error| self.state.engine.failed(error))?;
         Ok(Restoration {

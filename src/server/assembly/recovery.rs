@@ -26,7 +26,7 @@ use quorate_storage::lineage_file::LineageFile;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;
 use quorate_storage::offline::replayer::Replayer;
-use quorate_storage::offline::restore::raise_revision;
+use quorate_storage::offline::restore::{raise_auth_revision, raise_revision};
 use quorate_storage::patched_view::PatchedView;
 use quorate_storage::repair::DamagedDir;
 use quorate_telemetry::logging::with_causes;
@@ -183,6 +183,7 @@ fn write_database(
     let mut batch = Batch::default();
     let revision =
         raise_revision(&mut batch, machine.store.now().revision(), amount).map_err(failed)?;
+    raise_auth_revision(&mut batch, &*engine.engine.view()?, amount)?;
     batch.put(Table::Meta, CONSISTENT_INDEX, Bytes::copy_from_slice(&index.to_be_bytes()));
     let rows = batch.ops.into_iter().map(|op| match op {
         Op::Put { table, key, value } => ((table, key), value),

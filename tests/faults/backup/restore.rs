@@ -282,3 +282,20 @@ fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
         assert_has(&said, &["warning: the new cluster has member IDs of the old one"]);
     });
 }
+
+#[test]
+fn the_auth_revision_is_raised_only_together_with_the_revision() {
+    needs::require!(Slow);
+    rig::run(async {
+        let store = Store::directory();
+        let (cluster, client) = store.member(&[OFTEN]).await;
+        let anyone = Session::nobody(api(&cluster));
+        anyone.add_role("role").await.unwrap();
+        let before = anyone.auth_revision().await;
+        store.wait_for(write(&client, 1).await).await;
+        for amount in [0, 1000] {
+            let (restored, _) = store.restored(&[&format!("--bump-revision={amount}")], &[]).await;
+            assert_eq!(Session::nobody(api(&restored)).auth_revision().await, before + amount);
+        }
+    });
+}

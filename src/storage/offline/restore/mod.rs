@@ -30,7 +30,7 @@ use engine_api::{EngineError, Options, Table};
 
 pub use self::source_log::Replayed;
 use self::source_log::SourceLog;
-pub use self::staging::{Checked, Rewritten, Staging, raise_revision};
+pub use self::staging::{Checked, Rewritten, Staging, raise_auth_revision, raise_revision};
 use engine_built_in::{BuiltIn, Estimator};
 use quorate_core::bbolt::{DigestError, ReadAt, has_digest, hex, verify_digest_with};
 use quorate_core::cluster::membership::MemberRecord;

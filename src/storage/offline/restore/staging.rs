@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{Batch, Durability, EngineError, Table, View};
+use quorate_core::auth;
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, ETCD_MEMBERS, TERM, conf_state_json};
 use quorate_core::mvcc::compact::SCHEDULED;
@@ -123,6 +124,11 @@ impl<'a> Staging<'a> {
             },
         };
         let revision = raise_revision(&mut batch, newest, bump)?.max(1);
+        // etcd's tool may restore the other members. It keeps the auth revision even with a bump,
+        // and this member would then refuse the writes that they apply.
+        if plan.members.len() == 1 {
+            raise_auth_revision(&mut batch, &*view, bump).map_err(failed)?;
+        }
         let reuses_ids = has_any(&*view, &plan.members).map_err(failed)?;
         drop(view);
         engine.engine.commit(&batch, Durability::Durable).map_err(failed)?;
@@ -197,6 +203,28 @@ pub fn raise_revision(batch: &mut Batch, newest: i64, bump: u64) -> Result<i64, 
     batch.put(Table::Key, revision.clone(), Vec::<u8>::new());
     batch.put(Table::Meta, SCHEDULED, revision);
     Ok(raised)
+}
+
+/// Adds the row that raises the auth revision together with a `bump` of the revision. No token that
+/// was signed before then gives access to keys, whoever has signed it.
+///
+/// # Errors
+/// If `view` cannot be read.
+pub fn raise_auth_revision(
+    batch: &mut Batch,
+    view: &dyn View,
+    bump: u64,
+) -> Result<(), EngineError> {
+    /// A token has the auth revision as a float, which is exact up to 2^53.
+    const BUMP_MAX: u64 = 1 << 40;
+    if bump > 0
+        && let Some(stored) = view.get(Table::Auth, auth::REVISION)?
+        && let Ok(stored) = stored[..].try_into()
+    {
+        let raised = u64::from_be_bytes(stored).saturating_add(bump.min(BUMP_MAX));
+        batch.put(Table::Auth, auth::REVISION, raised.to_be_bytes().to_vec());
+    }
+    Ok(())
 }
 
 /// Rejects a WAL directory that already holds a member's WAL. Returns the path with symlinks
