@@ -17,8 +17,9 @@ use tonic::Code;
 use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{USER, failed, invalid};
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::login::{Session, login, password, secure};
-use crate::kit::process::Setup;
+use crate::kit::process::{Setup, binary};
 use crate::kit::rig::wait_for;
 use crate::kit::server::{GrpcError, Kind, Member, error, subjects};
 
@@ -157,7 +158,7 @@ async fn every_method() {
             assert!((asked + 600..=unix_now() + 600).contains(&expires), "{kind:?}: {claims}");
             let is_ours = kind != Kind::Etcd;
             assert_eq!(claims["quorate_stamp"].is_string(), is_ours, "{kind:?}: {claims}");
-            let count = 3 + usize::from(is_ours);
+            let count = 3 + 2 * usize::from(is_ours);
             assert_eq!(claims.as_object().unwrap().len(), count, "{kind:?}: {claims}");
             for verifier in &members {
                 let to = verifier.kind;
@@ -339,6 +340,51 @@ async fn a_signed_token_ends_with_its_password_or_user() {
         }
         let new = Session::with_token(member.api(), &new);
         assert_eq!(new.change_password("plain", "other").await, Ok(()));
+    }
+}
+
+/// Runs `quorate` with these words, which have no blanks of their own.
+fn quorate(line: &str) {
+    let output = Command::new(binary()).env_clear().args(line.split(' ')).output().unwrap();
+    assert!(output.status.success(), "{line}: {output:?}");
+}
+
+/// A restored cluster reaches the auth revision of a discarded token again, unless that is raised.
+#[tokio::test]
+async fn a_restore_revives_no_token_of_a_discarded_password() {
+    needs::require!(Slow);
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tokens/hmac");
+    let option = format!("jwt,sign-method=HS256,ttl=1h,priv-key={key}");
+    let lost = member(Kind::Redb, &option).await;
+    let file = lost.scratch().join("saved.db").display().to_string();
+    let (endpoint, timeouts) = (lost.endpoint(), ctl_timeouts().join(" "));
+    let save = format!("snapshot save {file} --user=root:{} {timeouts}", password("root"));
+    quorate(&format!("ctl --endpoints={endpoint} {save}"));
+    Session::of(lost.api(), "root").await.change_password("root", "discarded").await.unwrap();
+    let token = login(&lost.api(), "root", "discarded").await.unwrap();
+    let claims = json!({"username": "root", "revision": part(&token, 1)["revision"]});
+    let secret = EncodingKey::from_secret(&std::fs::read(key).unwrap()).unwrap();
+    let of_etcd = jsonwebtoken::encode(&Header::default(), &claims, &secret).unwrap();
+
+    let forced = ["--force-new-cluster", "--force-new-cluster-bump-amount=1000"];
+    let cases: [(&str, &[&str], bool); 3] = [
+        ("", &[], true),
+        (" --bump-revision=0", &[], false),
+        (" --bump-revision=0", &forced, true),
+    ];
+    for (amount, flags, is_raised) in cases {
+        let dir = TempDir::new().unwrap();
+        let data = dir.path().join("restored");
+        quorate(&format!("utl snapshot restore {file} --data-dir={}{amount}", data.display()));
+        let flags = [&["--auth-token", &option], flags].concat();
+        let restored = Member::over(Kind::Redb, dir, data, &flags).await;
+        let old = Session::with_token(restored.api(), &token);
+        assert_eq!(old.get("k").await, Err(invalid()), "{flags:?}{amount}");
+        let root = Session::of(restored.api(), "root").await;
+        root.change_password("root", "fresh").await.unwrap();
+        assert_eq!(old.add_user("thief", "x").await, Err(invalid()), "{flags:?}{amount}");
+        let unbound = Session::with_token(restored.api(), &of_etcd).get("k").await;
+        assert_eq!(unbound, if is_raised { Err(old_revision()) } else { Ok(None) }, "{amount}");
     }
 }
 

@@ -42,6 +42,8 @@ pub(super) struct Claims {
     pub user: Arc<str>,
     pub revision: u64,
     pub stamp: Option<Stamp>,
+    /// 0 if the token does not say.
+    pub issued_unix_ms: u64,
     /// The expiry in seconds since the Unix epoch, or `None` if the token never expires.
     exp: Option<f64>,
     nbf: Option<f64>,
@@ -66,8 +68,10 @@ struct ClaimsOut<'a> {
     exp: u64,
     revision: u64,
     username: &'a str,
-    /// In hexadecimal. etcd and earlier releases ignore this claim.
+    /// In hexadecimal. etcd and earlier releases ignore this claim and the next.
     quorate_stamp: String,
+    /// In milliseconds. It is not `iat`, which a member with a slower clock might refuse.
+    quorate_issued: u64,
 }
 
 #[derive(Deserialize)]
@@ -76,6 +80,7 @@ struct ClaimsIn {
     /// A float, because other token issuers may write a fraction or an exponent.
     revision: f64,
     quorate_stamp: Option<String>,
+    quorate_issued: Option<u64>,
     exp: Option<f64>,
     nbf: Option<f64>,
 }
@@ -261,15 +266,15 @@ impl Jwt {
         user: &str,
         revision: u64,
         stamp: Stamp,
-        unix_s: u64,
+        unix_ms: u64,
     ) -> Result<String, IssueError> {
         let key = self.signing.as_ref().ok_or(IssueError::VerifyOnly)?;
         // As in etcd, the expiry is rounded down to a full second.
-        let exp = unix_s + self.ttl.as_secs();
+        let exp = unix_ms / 1000 + self.ttl.as_secs();
         let quorate_stamp = format!("{:016x}", stamp.0);
         let claims =
-            serde_json::to_vec(&ClaimsOut { exp, revision, username: user, quorate_stamp })
-                .expect("a name and numbers are always JSON");
+            ClaimsOut { exp, revision, username: user, quorate_stamp, quorate_issued: unix_ms };
+        let claims = serde_json::to_vec(&claims).expect("a name and numbers are always JSON");
         let mut token = format!("{}.{}", self.header, URL_SAFE_NO_PAD.encode(claims));
         let signed = key.sign(token.as_bytes())?;
         token.push('.');
@@ -296,6 +301,7 @@ impl Jwt {
             user: decoded.username.into(),
             revision: decoded.revision as u64,
             stamp: stamp.transpose().ok()?,
+            issued_unix_ms: decoded.quorate_issued.unwrap_or(0),
             exp: decoded.exp,
             nbf: decoded.nbf,
         })

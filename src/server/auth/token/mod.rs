@@ -29,8 +29,8 @@ use simple::{SimpleTokens, TokenEntry};
 pub trait Clock: Send + Sync {
     /// Time since an arbitrary moment, for tokens in memory.
     fn uptime(&self) -> Uptime;
-    /// Seconds since 1970, for tokens that other machines verify.
-    fn unix_s(&self) -> u64;
+    /// Milliseconds since 1970, for tokens that other machines verify.
+    fn unix_ms(&self) -> u64;
 }
 
 /// The machine's clocks.
@@ -47,8 +47,8 @@ impl Clock for SystemClock {
         Uptime(self.0.elapsed().as_millis() as u64)
     }
 
-    fn unix_s(&self) -> u64 {
-        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
+    fn unix_ms(&self) -> u64 {
+        SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_millis() as u64)
     }
 }
 
@@ -61,13 +61,22 @@ pub struct Bearer {
     /// Identifies the password that a signed token is bound to. `None` for other credentials, and
     /// for tokens from other issuers.
     pub stamp: Option<Stamp>,
+    /// Whether a signed token was issued before this process started. A restore may then have
+    /// discarded its auth revision, and the same number may stand for other passwords now.
+    pub is_from_earlier_run: bool,
 }
 
 impl Bearer {
+    /// A user whose credential has no revision and no password of its own.
+    pub fn named(user: &str) -> Bearer {
+        Bearer { user: user.into(), revision: None, stamp: None, is_from_earlier_run: false }
+    }
+
     /// Whether the token is bound to a password that is no longer its user's password in `store`.
     pub fn is_revoked(&self, store: &AuthStore) -> bool {
-        let bound = self.stamp.zip(self.revision);
-        bound.is_some_and(|(stamp, revision)| !store.has_password(&self.user, stamp, revision))
+        // No store has the auth revision 0.
+        let revision = self.revision.filter(|_| !self.is_from_earlier_run).unwrap_or(0);
+        self.stamp.is_some_and(|stamp| !store.has_password(&self.user, stamp, revision))
     }
 }
 
@@ -100,6 +109,7 @@ enum Provider {
 pub struct Tokens {
     provider: Provider,
     clock: Box<dyn Clock>,
+    started_unix_ms: u64,
     /// The generation of the per-thread token caches. It changes when a token is revoked, and no
     /// two `Tokens` share a generation.
     generation: AtomicU64,
@@ -149,7 +159,8 @@ impl Tokens {
             AuthToken::Simple => Provider::Simple(SimpleTokens::new(ttl)),
             AuthToken::Jwt(options) => Provider::Jwt(Box::new(Jwt::open(options)?)),
         };
-        Ok(Tokens { provider, clock, generation: AtomicU64::new(next_generation()) })
+        let (started_unix_ms, generation) = (clock.unix_ms(), AtomicU64::new(next_generation()));
+        Ok(Tokens { provider, clock, started_unix_ms, generation })
     }
 
     /// Returns the user of `token`, or `None` if the token is invalid. This renews the TTL of a
@@ -188,13 +199,12 @@ impl Tokens {
         // Each thread keeps its own copy of the name: the reference count of a shared name would be
         // contended.
         let bearer = match &known {
-            TokenKind::Simple(stored) => {
-                Bearer { user: Arc::from(&*stored.user), revision: None, stamp: None }
-            }
+            TokenKind::Simple(stored) => Bearer::named(&stored.user),
             TokenKind::Jwt(claims) => Bearer {
                 user: claims.user.clone(),
                 revision: Some(claims.revision),
                 stamp: claims.stamp,
+                is_from_earlier_run: claims.issued_unix_ms < self.started_unix_ms,
             },
         };
         REMEMBERED.with_borrow_mut(|remembered| {
@@ -212,7 +222,7 @@ impl Tokens {
             (TokenKind::Simple(stored), Provider::Simple(simple)) => {
                 simple.renew(stored, self.clock.uptime())
             }
-            (TokenKind::Jwt(claims), _) => claims.hold(self.clock.unix_s()),
+            (TokenKind::Jwt(claims), _) => claims.hold(self.clock.unix_ms() / 1000),
             (TokenKind::Simple(_), _) => false,
         }
     }
@@ -239,7 +249,7 @@ impl Tokens {
             Provider::None => Err(IssueError::NoProvider),
             Provider::Simple(_) => simple::prefix().map(Issue::Prefix),
             Provider::Jwt(jwt) => {
-                jwt.sign(user, revision, stamp, self.clock.unix_s()).map(Issue::Signed)
+                jwt.sign(user, revision, stamp, self.clock.unix_ms()).map(Issue::Signed)
             }
         }
     }

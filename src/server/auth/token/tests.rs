@@ -30,8 +30,8 @@ impl Clock for Hands {
         Uptime(self.0.load(Ordering::SeqCst))
     }
 
-    fn unix_s(&self) -> u64 {
-        1_700_000_000 + self.0.load(Ordering::SeqCst) / 1000
+    fn unix_ms(&self) -> u64 {
+        1_700_000_000_000 + self.0.load(Ordering::SeqCst)
     }
 }
 
@@ -347,7 +347,8 @@ fn signed_tokens_of_each_method() {
         };
         let (tokens, hands) = jwt(method, &public, &private).unwrap();
         let token = signed(&tokens, "alice", 7);
-        let expected = Bearer { user: "alice".into(), revision: Some(7), stamp: Some(Stamp(0xab)) };
+        let expected =
+            Bearer { revision: Some(7), stamp: Some(Stamp(0xab)), ..Bearer::named("alice") };
         assert_eq!(tokens.find(&token), Some(expected.clone()), "{method}");
         assert_eq!(tokens.find(&token), Some(expected.clone()), "{method}, remembered");
         assert_eq!(tokens.named_index(&token), None, "{method}");
@@ -358,7 +359,7 @@ fn signed_tokens_of_each_method() {
         assert_eq!(part(0), format!("{{\"alg\":\"{method}\",\"typ\":\"JWT\"}}"));
         assert_eq!(
             part(1),
-            r#"{"exp":1700000300,"revision":7,"username":"alice","quorate_stamp":"00000000000000ab"}"#
+            r#"{"exp":1700000300,"revision":7,"username":"alice","quorate_stamp":"00000000000000ab","quorate_issued":1700000000000}"#
         );
 
         // Tampering with any part of the token invalidates it.
@@ -396,6 +397,20 @@ fn signed_tokens_of_each_method() {
     }
 }
 
+/// Within one run, another stamp at the same auth revision is that of a member with another salt.
+#[test]
+fn a_token_from_before_the_start_needs_the_stamp_of_its_password() {
+    let dir = tempfile::tempdir().unwrap();
+    let secret = file(dir.path(), "secret", "a secret of some length");
+    let (mut tokens, _) = jwt("HS256", Path::new(""), &secret).unwrap();
+    let store = AuthStore::default();
+    let token = signed(&tokens, "alice", store.revision());
+    assert!(!tokens.find(&token).unwrap().is_revoked(&store));
+    (tokens.started_unix_ms, tokens.generation) =
+        (tokens.started_unix_ms + 1, AtomicU64::new(next_generation()));
+    assert!(tokens.find(&token).unwrap().is_revoked(&store));
+}
+
 #[test]
 fn tokens_that_etcd_signed_are_good() {
     let fixtures = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/tokens");
@@ -410,7 +425,8 @@ fn tokens_that_etcd_signed_are_good() {
             _ => (fixtures.join("rsa.pub"), none),
         };
         let (tokens, _) = jwt(method, &public, &private).unwrap();
-        let expected = Bearer { user: "root".into(), revision: Some(3), stamp: None };
+        let expected =
+            Bearer { revision: Some(3), is_from_earlier_run: true, ..Bearer::named("root") };
         assert_eq!(tokens.find(token), Some(expected), "{method}");
         methods.retain(|other| *other != method);
     }

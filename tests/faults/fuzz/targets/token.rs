@@ -20,8 +20,8 @@ impl Clock for Stopped {
         Uptime(1 << 40)
     }
 
-    fn unix_s(&self) -> u64 {
-        1_000_000_000
+    fn unix_ms(&self) -> u64 {
+        1_000_000_000_000
     }
 }
 

@@ -82,8 +82,8 @@ impl Clock for WorldClock {
         Uptime(self.started.elapsed().as_millis() as u64)
     }
 
-    fn unix_s(&self) -> u64 {
-        self.calendar.unix_ms() / 1000
+    fn unix_ms(&self) -> u64 {
+        self.calendar.unix_ms()
     }
 }
 
