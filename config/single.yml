@@ -530,7 +530,7 @@ quorate:
   # Empty: none. Risk: without limits, one program can fill the store or slow all others.
   limits-file: ""
 
-  # Send a watch no events once its user may no longer read its keys, and cancel it after 30 s.
+  # Send a watch no events once its login or its right to read has ended, and end it within 30 s.
   # Risk: with false, as in etcd, the watches of a deleted user go on receiving new values.
   recheck-watches: true
 

@@ -4,7 +4,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Instant;
 
-use http::{HeaderMap, Request, Response};
+use http::{HeaderMap, HeaderValue, Request, Response, header};
 use quorate_client::{CallError, Client, Endpoint, Route};
 use rustc_hash::FxHashMap;
 
@@ -37,9 +37,13 @@ impl Inner {
         request: Request<RequestBody>,
         origin: Origin,
     ) -> Result<Response<Body>, Status> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
+        let (route, way) = route(parts.uri.path())?;
+        if way.is_stream() {
+            // Otherwise a member would take another client's login for that of this stream.
+            parts.headers.append(header::VIA, HeaderValue::from_static("2 quorate"));
+        }
         let (headers, path) = (&parts.headers, parts.uri.path());
-        let (route, way) = route(path)?;
         if self.is_readonly && read_only::grpc(path) == Verdict::Refuse {
             return Err(refused(path));
         }

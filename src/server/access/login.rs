@@ -36,7 +36,7 @@ impl Access {
         principal: &Principal,
         asked: AccessRequest<'_>,
     ) -> Result<String, Status> {
-        self.permit_now(principal, asked).await?;
+        self.permit(principal, asked)?;
         self.passwords.hash(clear).await
     }
 

@@ -7,7 +7,8 @@
 //!
 //! A method can be served only if its request type declares where it is authorised (`AuthorizeAt`).
 //! The check at apply uses the user name and auth revision in the entry. This check matches etcd's
-//! exactly, because members that decided differently would diverge.
+//! exactly, because members that decided differently would diverge. It lets root pass with a token
+//! of any age, so [`Access::confirm`] checks each change that root makes before it begins.
 //!
 //! Permissions are merged into intervals when roles change, so the check of a put
 //! allocates nothing. With authentication off, the check is a single branch.
@@ -41,6 +42,7 @@ use crate::auth::identity::{Credentials, Principal};
 use crate::auth::passwords::Passwords;
 use crate::auth::token::{Bearer, Tokens};
 use crate::member::Member;
+use crate::state::proof::Proof;
 use crate::state::shared::PublishedState;
 use crate::status;
 
@@ -162,8 +164,46 @@ impl Access {
             AuthorizeAt::Nowhere | AuthorizeAt::Token | AuthorizeAt::Read => {}
             AuthorizeAt::Ingress(asked) => self.permit(&principal, asked)?,
             AuthorizeAt::Apply => self.permit_known(&principal).await?,
+            AuthorizeAt::ApplyAsRoot if principal.is_nobody() => {
+                self.permit_known(&principal).await?;
+            }
+            // Boxed, so that the wait does not enlarge the future of every call.
+            AuthorizeAt::ApplyAsRoot => return Box::pin(self.confirm(credentials, place)).await,
+            AuthorizeAt::Change(asked) | AuthorizeAt::LocalChange(asked) => {
+                self.permit(&principal, asked)?;
+                return Box::pin(self.confirm(credentials, place)).await;
+            }
         }
         Ok(principal)
+    }
+
+    /// Checks the caller of a change again, after this member has applied all that was committed
+    /// before the call. A member that lags would still accept the token of an old password.
+    async fn confirm(
+        &self,
+        credentials: Credentials<&str>,
+        place: AuthorizeAt<'_>,
+    ) -> Result<Principal, Status> {
+        let member = &self.member;
+        if self.may_miss_users(member.published().auth.enabled()) {
+            if !matches!(place, AuthorizeAt::LocalChange(_)) {
+                member.read_index().await?;
+            } else if member.leader().is_some() {
+                // Such a change may be what brings the quorum back, so it does not depend on one.
+                tokio::time::timeout(member.limits().election, member.read_index()).await.ok();
+            }
+        }
+        let principal = self.known(credentials).ok_or_else(unknown_token)?;
+        if let AuthorizeAt::Change(asked) | AuthorizeAt::LocalChange(asked) = place {
+            self.permit(&principal, asked)?;
+        }
+        Ok(principal)
+    }
+
+    /// Whether a change has to wait for a read index. While authentication is off, only a follower
+    /// does, which may have missed that it is on. The others give etcd's errors without a quorum.
+    fn may_miss_users(&self, is_enabled: bool) -> bool {
+        is_enabled || self.member.leader().is_some() && !self.member.is_leading()
     }
 
     /// Whether a setting opens the call to any client, even with a bad token.
@@ -203,16 +243,53 @@ impl Access {
             return Some(Principal::NOBODY);
         }
         let revision = now.auth.revision();
-        let named =
-            |name: &str| Principal::of(Bearer { user: name.into(), revision: None, stamp: None });
+        let named = |name: &str| Principal::of(Bearer::named(name));
         if let Some(user) = credentials.verified() {
             return Some(named(user));
         }
         let Some(token) = credentials.token() else {
             return Some(credentials.name().map_or(Principal::NOBODY, named));
         };
-        let found = self.tokens.find(token).filter(|found| !found.is_revoked(&now.auth))?;
+        let found = self.bearer(token, &now)?;
         Some(Principal::of(Bearer { revision: found.revision.or(Some(revision)), ..found }))
+    }
+
+    /// Returns the user of a valid token. `now` has to be loaded before this call.
+    fn bearer(&self, token: &str, now: &PublishedState) -> Option<Bearer> {
+        self.tokens.find(token).filter(|found| !found.is_revoked(&now.auth))
+    }
+
+    /// Returns what a long call keeps of `credentials`. The name in a certificate is kept while
+    /// authentication is off too, because it counts as soon as that is on.
+    pub fn proof(&self, credentials: Credentials<&str>) -> Proof {
+        let Some(token) = credentials.token() else {
+            return credentials.name().map_or(Proof::None, |name| Proof::Name(name.into()));
+        };
+        let now = self.member.published();
+        let bearer = now.auth.enabled().then(|| self.bearer(token, &now)).flatten();
+        bearer.map_or(Proof::None, |bearer| Proof::of_token(bearer.user, &now.auth))
+    }
+
+    /// Like [`Access::proof`], but only for a token that is certain to be of the current password.
+    /// One that another program has signed stays valid, and shows its age only by its revision.
+    pub fn fresh_proof(&self, credentials: Credentials<&str>) -> Option<Proof> {
+        let now = self.member.published();
+        let Bearer { user, revision, .. } = self.bearer(credentials.token()?, &now)?;
+        let is_current = revision.is_none_or(|revision| revision == now.auth.revision());
+        is_current.then(|| Proof::of_token(user, &now.auth))
+    }
+
+    /// Checks that the login of a long call has not ended, and that its user still has `need`. Call
+    /// this after reading what the call is about to send.
+    pub fn check_proof(&self, proof: &Proof, need: &RequiredPermission<'_>) -> Result<(), Status> {
+        let now = self.member.published();
+        match proof {
+            _ if proof.holds(&now.auth) => {
+                check(&now, &Principal::of(Bearer::named(proof.user())), need).map_err(status::of)
+            }
+            Proof::None => Err(status::user_empty()),
+            _ => Err(status::invalid_auth_token()),
+        }
     }
 
     /// Waits until this member has applied the login that issued `token`. Returns false if the
@@ -244,35 +321,11 @@ impl Access {
         }
     }
 
-    /// Refuses a signed token if the password was changed before this call, even if this member had
-    /// not yet applied the change when it authenticated `principal`. This is needed for entries
-    /// that require the root role, because their check at apply ignores a token's age.
-    pub async fn confirm_token(&self, principal: &Principal) -> Result<(), Status> {
-        let Some(bearer) = principal.bound_to_password() else { return Ok(()) };
-        self.member.read_index().await?;
-        let auth = &self.member.published().auth;
-        if auth.enabled() && bearer.is_revoked(auth) { Err(unknown_token()) } else { Ok(()) }
-    }
-
     /// Checks the permission for a call against the newest state of this member.
     pub fn permit(&self, principal: &Principal, asked: AccessRequest<'_>) -> Result<(), Status> {
         let now = self.member.published();
         if now.auth.enabled() && !self.is_open(asked) {
             check(&now, principal, &need(asked)).map_err(status::of)?;
-        }
-        Ok(())
-    }
-
-    /// As [`Access::permit`], after this member has applied everything that was committed before
-    /// this call.
-    pub async fn permit_now(
-        &self,
-        principal: &Principal,
-        asked: AccessRequest<'_>,
-    ) -> Result<(), Status> {
-        if self.member.published().auth.enabled() {
-            self.member.read_index().await?;
-            self.permit(principal, asked)?;
         }
         Ok(())
     }

@@ -14,7 +14,7 @@ use crate::member::peer_urls;
 use crate::status;
 
 /// The place where the permission for a call is checked.
-#[derive(Debug)]
+#[derive(Clone, Copy, Debug)]
 pub enum AuthorizeAt<'a> {
     /// Any client may make the call, even with a bad token.
     Nowhere,
@@ -22,11 +22,18 @@ pub enum AuthorizeAt<'a> {
     Token,
     /// At ingress, before the call runs.
     Ingress(AccessRequest<'a>),
+    /// At ingress, and again after a read index. This is for root's changes of the cluster.
+    Change(AccessRequest<'a>),
+    /// Like `Change`, for a change of this member alone, which also has to work without a quorum.
+    LocalChange(AccessRequest<'a>),
     /// When the state is read, by [`super::Access::read`].
     Read,
     /// On every member that applies the entry, which carries the caller's name. At ingress the
     /// caller only has to present a credential.
     Apply,
+    /// Like `Apply`, for an entry that root may propose with a token of any age. So the credential
+    /// is checked again after a read index.
+    ApplyAsRoot,
 }
 
 /// Implemented by the request type of each method, to declare how it is authorised.
@@ -76,34 +83,37 @@ permissions! {
         let empty = this.compare.is_empty() && this.success.is_empty() && this.failure.is_empty();
         if empty { AuthorizeAt::Token } else { AuthorizeAt::Apply }
     }, checked by |this, ops_max| validate::txn(this, ops_max).map_err(status::of);
-    pb::CompactionRequest => |_| AuthorizeAt::Ingress(AccessRequest::Compact);
+    pb::CompactionRequest => |_| AuthorizeAt::Change(AccessRequest::Compact);
     pb::WatchCreateRequest => |this| AuthorizeAt::Ingress(AccessRequest::WatchCreate(this));
     pb::LeaseGrantRequest => |_| AuthorizeAt::Ingress(AccessRequest::LeaseGrant);
-    pb::LeaseRevokeRequest => |_| AuthorizeAt::Apply;
+    pb::LeaseRevokeRequest => |_| AuthorizeAt::ApplyAsRoot;
     pb::LeaseKeepAliveRequest => |this| AuthorizeAt::Ingress(AccessRequest::LeaseKeepAlive(LeaseId(this.id)));
     pb::LeaseTimeToLiveRequest => |this| AuthorizeAt::Ingress(
         AccessRequest::LeaseTimeToLive { id: LeaseId(this.id), keys: this.keys }
     );
     pb::LeaseLeasesRequest => |_| AuthorizeAt::Ingress(AccessRequest::LeaseLeases);
-    pb::MemberAddRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberAdd),
+    pb::MemberAddRequest => |_| AuthorizeAt::Change(AccessRequest::MemberAdd),
         checked by |this, _| peer_urls(&this.peer_ur_ls).map(|_| ());
-    pb::MemberRemoveRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberRemove);
-    pb::MemberUpdateRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberUpdate);
-    pb::MemberPromoteRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberPromote);
+    pb::MemberRemoveRequest => |_| AuthorizeAt::Change(AccessRequest::MemberRemove);
+    pb::MemberUpdateRequest => |_| AuthorizeAt::Change(AccessRequest::MemberUpdate);
+    pb::MemberPromoteRequest => |_| AuthorizeAt::Change(AccessRequest::MemberPromote);
     pb::MemberListRequest => |_| AuthorizeAt::Ingress(AccessRequest::MemberList);
-    pb::AlarmRequest => |this| AuthorizeAt::Ingress(AccessRequest::Alarm(this));
+    pb::AlarmRequest => |this| match this.action == pb::alarm_request::AlarmAction::Get as i32 {
+        true => AuthorizeAt::Ingress(AccessRequest::Alarm(this)),
+        false => AuthorizeAt::Change(AccessRequest::Alarm(this)),
+    };
     pb::StatusRequest => |_| AuthorizeAt::Ingress(AccessRequest::Status);
-    pb::DefragmentRequest => |_| AuthorizeAt::Ingress(AccessRequest::Defragment);
+    pb::DefragmentRequest => |_| AuthorizeAt::LocalChange(AccessRequest::Defragment);
     pb::HashRequest => |_| AuthorizeAt::Ingress(AccessRequest::Hash);
     pb::HashKvRequest => |_| AuthorizeAt::Ingress(AccessRequest::HashKv);
     pb::SnapshotRequest => |_| AuthorizeAt::Ingress(AccessRequest::Snapshot);
-    pb::MoveLeaderRequest => |_| AuthorizeAt::Ingress(AccessRequest::MoveLeader);
-    pb::DowngradeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Downgrade);
+    pb::MoveLeaderRequest => |_| AuthorizeAt::LocalChange(AccessRequest::MoveLeader);
+    pb::DowngradeRequest => |_| AuthorizeAt::Change(AccessRequest::Downgrade);
     quoratepb::TopRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ListLimitsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::TryLimitsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
-    quoratepb::AddLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
-    quoratepb::RemoveLimitRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
+    quoratepb::AddLimitRequest => |_| AuthorizeAt::LocalChange(AccessRequest::Admin);
+    quoratepb::RemoveLimitRequest => |_| AuthorizeAt::LocalChange(AccessRequest::Admin);
     quoratepb::ListClientsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ListRefusalsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Admin);
     quoratepb::ScopeRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
@@ -113,24 +123,24 @@ permissions! {
     // These calls reveal revisions but no keys. They need any user, also if the status is open.
     quoratepb::MetricsRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
     quoratepb::RevisionTimesRequest => |_| AuthorizeAt::Ingress(AccessRequest::Scope);
-    pb::AuthEnableRequest => |_| AuthorizeAt::Apply;
-    pb::AuthDisableRequest => |_| AuthorizeAt::Apply;
+    pb::AuthEnableRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthDisableRequest => |_| AuthorizeAt::ApplyAsRoot;
     pb::AuthStatusRequest => |_| AuthorizeAt::Token;
     // A client whose token has expired must be able to request a new one.
     pb::AuthenticateRequest => |_| AuthorizeAt::Nowhere;
-    pb::AuthUserAddRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserGetRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserListRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserDeleteRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserChangePasswordRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserGrantRoleRequest => |_| AuthorizeAt::Apply;
-    pb::AuthUserRevokeRoleRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleAddRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleGetRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleListRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleDeleteRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleGrantPermissionRequest => |_| AuthorizeAt::Apply;
-    pb::AuthRoleRevokePermissionRequest => |_| AuthorizeAt::Apply;
+    pb::AuthUserAddRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserGetRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserListRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserDeleteRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserChangePasswordRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserGrantRoleRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthUserRevokeRoleRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleAddRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleGetRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleListRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleDeleteRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleGrantPermissionRequest => |_| AuthorizeAt::ApplyAsRoot;
+    pb::AuthRoleRevokePermissionRequest => |_| AuthorizeAt::ApplyAsRoot;
     // These calls are built from calls to other services, each of which is authorised with the
     // caller's credentials.
     v3lockpb::LockRequest => |_| AuthorizeAt::Nowhere;

@@ -10,6 +10,7 @@ use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::types::{ClusterId, Index, LeaseId, MemberId};
 use quorate_proto::authpb::{Permission, UserAddOptions, permission};
 use quorate_proto::health;
+use quorate_proto::methods::Service;
 use tonic::Extensions;
 use tonic::metadata::MetadataMap;
 
@@ -129,8 +130,7 @@ async fn outcomes<Q: Authorize>(access: &Access, request: Q) -> [String; 4] {
 const EMPTY: &str = "user name is empty";
 const DENIED: &str = "permission denied";
 const BAD: &str = "invalid auth token";
-/// The read index that would confirm that authentication is on times out, because the test's raft
-/// never responds.
+/// The read index that would confirm the users times out, because the test's raft never responds.
 const UNSURE: &str = "request timed out";
 
 #[test]
@@ -141,6 +141,8 @@ fn a_call_is_let_in_by_what_it_needs() {
         let root_only = [EMPTY, DENIED, "in", BAD];
         let any_user = [EMPTY, "in", "in", BAD];
         let logged = [UNSURE, "in", "in", BAD];
+        let change = [EMPTY, DENIED, UNSURE, BAD];
+        let logged_change = [UNSURE, UNSURE, UNSURE, BAD];
         let anyone = ["in"; 4];
         macro_rules! assert_outcomes {
             ($($request:expr => $expected:expr;)*) => {$(
@@ -159,7 +161,7 @@ fn a_call_is_let_in_by_what_it_needs() {
         let ttl = |keys| pb::LeaseTimeToLiveRequest { id: SECRET_LEASE, keys };
         let alarm = |action| pb::AlarmRequest { action, ..Default::default() };
         assert_outcomes! {
-            pb::CompactionRequest::default() => root_only;
+            pb::CompactionRequest::default() => change;
             keys("a") => any_user;
             range("a", "b") => any_user;
             range("a", "c") => root_only;
@@ -167,7 +169,7 @@ fn a_call_is_let_in_by_what_it_needs() {
             keys("secret") => root_only;
             keys("") => root_only;
             pb::LeaseGrantRequest::default() => any_user;
-            pb::LeaseRevokeRequest::default() => logged;
+            pb::LeaseRevokeRequest::default() => logged_change;
             pb::LeaseKeepAliveRequest { id: SECRET_LEASE } => root_only;
             pb::LeaseKeepAliveRequest { id: 8 } => any_user;
             ttl(true) => root_only;
@@ -176,21 +178,21 @@ fn a_call_is_let_in_by_what_it_needs() {
             pb::MemberAddRequest {
                 peer_ur_ls: vec!["http://h:2380".into()],
                 ..Default::default()
-            } => root_only;
-            pb::MemberRemoveRequest::default() => root_only;
-            pb::MemberUpdateRequest::default() => root_only;
-            pb::MemberPromoteRequest::default() => root_only;
+            } => change;
+            pb::MemberRemoveRequest::default() => change;
+            pb::MemberUpdateRequest::default() => change;
+            pb::MemberPromoteRequest::default() => change;
             pb::MemberListRequest::default() => any_user;
             alarm(0) => any_user;
-            alarm(1) => root_only;
-            alarm(2) => root_only;
+            alarm(1) => change;
+            alarm(2) => change;
             pb::StatusRequest::default() => any_user;
             pb::DefragmentRequest::default() => root_only;
             pb::HashRequest::default() => root_only;
             pb::HashKvRequest::default() => root_only;
             pb::SnapshotRequest::default() => root_only;
             pb::MoveLeaderRequest::default() => root_only;
-            pb::DowngradeRequest::default() => root_only;
+            pb::DowngradeRequest::default() => change;
             pb::AuthStatusRequest::default() => ["in", "in", "in", BAD];
             pb::AuthenticateRequest::default() => anyone;
             health::HealthCheckRequest::default() => anyone;
@@ -203,11 +205,11 @@ fn a_call_is_let_in_by_what_it_needs() {
                 compare: vec![pb::Compare { key: "a".into(), ..Default::default() }],
                 ..Default::default()
             } => logged;
-            pb::AuthEnableRequest::default() => logged;
-            pb::AuthDisableRequest::default() => logged;
-            pb::AuthUserAddRequest::default() => logged;
-            pb::AuthUserGetRequest::default() => logged;
-            pb::AuthRoleListRequest::default() => logged;
+            pb::AuthEnableRequest::default() => logged_change;
+            pb::AuthDisableRequest::default() => logged_change;
+            pb::AuthUserAddRequest::default() => logged_change;
+            pb::AuthUserGetRequest::default() => logged_change;
+            pb::AuthRoleListRequest::default() => logged_change;
         }
     });
 }
@@ -222,7 +224,7 @@ fn a_caller_that_is_refused_hears_of_a_fault_in_the_request_first() {
         assert_eq!(outcomes(access, put).await, [no_key, "in", "in", no_key]);
         let no_urls = "given member URLs are invalid";
         let add = pb::MemberAddRequest::default();
-        assert_eq!(outcomes(access, add).await, [no_urls, no_urls, "in", no_urls]);
+        assert_eq!(outcomes(access, add).await, [no_urls; 4]);
     });
 }
 
@@ -462,12 +464,13 @@ fn a_signed_token_is_of_the_revision_that_it_names() {
             let watch = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
             assert_eq!(as_user(&access, &token, &watch).await, keys);
             // The root role is accepted at any auth revision.
-            let compaction = pb::CompactionRequest::default();
-            assert_eq!(as_user(&access, &token, &compaction).await, role);
+            assert_eq!(as_user(&access, &token, &pb::HashRequest {}).await, role);
             let shown = shows(&[("token", &token)]);
             let principal = access.principal(Credentials::of(&shown, &Extensions::default())).await;
             let checked = check_attached(&member.now(), &principal.unwrap(), &["secret".into()]);
             assert_eq!(checked, Ok(()), "{revision}");
+            let fresh = access.fresh_proof(Credentials::handed_on(Some(&token)));
+            assert_eq!(fresh.is_some(), keys == "in", "{revision}");
         }
     });
 }
@@ -499,16 +502,61 @@ fn a_member_that_is_behind_catches_up_before_it_judges_the_password_of_a_token()
         let (access, member) = (&guarded.access, &guarded.access.member);
         let token = signed(access, "carol", member.now().auth.revision() + 1, b"");
         let identify = access.principal(Credentials::handed_on(Some(&token)));
-        let principal = behind(&guarded, identify, |auth| user(auth, "carol")).await.unwrap();
-        behind(&guarded, access.confirm_token(&principal), |auth| user(auth, "dave"))
-            .await
-            .unwrap();
+        behind(&guarded, identify, |auth| user(auth, "carol")).await.unwrap();
+        let list = pb::AuthUserListRequest {};
+        let call = || as_user(access, &token, &list);
+        assert_eq!(behind(&guarded, call(), |auth| user(auth, "dave")).await, "in");
         let delete =
             |auth: &mut AuthStore| auth.user_delete("carol", &mut Batch::default()).unwrap();
-        assert!(
-            text(behind(&guarded, access.confirm_token(&principal), delete).await).ends_with(BAD)
-        );
+        assert_eq!(behind(&guarded, call(), delete).await, BAD);
     });
+}
+
+#[test]
+fn each_kind_of_change_is_judged_after_its_read_index() {
+    async fn judged<Q: Authorize>(request: Q, is_enabled: bool) -> String {
+        let guarded = guarded_within(is_enabled, launcher::TIMEOUT);
+        let access = &guarded.access;
+        access.member.shared().set_leader(MemberId(2));
+        let change = |auth: &mut AuthStore| {
+            access.tokens.changed(&TokenChange::Ended { username: "root".to_owned() });
+            auth.enable(&mut Batch::default()).unwrap();
+        };
+        let user = if is_enabled { "root" } else { "" };
+        behind(&guarded, as_user(access, user, &request), change).await
+    }
+    actix::System::new().block_on(async {
+        // With a real clock, a busy machine could end the wait of a local change.
+        tokio::time::pause();
+        assert_eq!(judged(pb::AuthRoleAddRequest::default(), true).await, BAD);
+        assert_eq!(judged(pb::LeaseRevokeRequest::default(), true).await, BAD);
+        for (is_enabled, refusal) in [(true, BAD), (false, EMPTY)] {
+            assert_eq!(judged(pb::MemberRemoveRequest::default(), is_enabled).await, refusal);
+            assert_eq!(judged(pb::DefragmentRequest::default(), is_enabled).await, refusal);
+        }
+    });
+}
+
+#[test]
+fn no_method_that_changes_something_lets_root_in_without_a_read_index() {
+    macro_rules! assert_each {
+        ($($method:ident $kind:ident $service:ident $handler:path,
+            $name:ident($request:ty, $response:ty);)*) => {$(
+            assert_each!(@ $kind $method $request);
+        )*};
+        (@ Unary $method:ident $request:ty) => {
+            let request = <$request>::default();
+            let is_unconfirmed = match request.checked_at() {
+                AuthorizeAt::Ingress(asked) => need(asked) == RequiredPermission::Root,
+                // A write to keys is refused at apply if its auth revision is old.
+                AuthorizeAt::Apply => Method::$method.service() != Service::Kv,
+                _ => false,
+            };
+            assert!(Method::$method.is_read_only() || !is_unconfirmed, "{:?}", Method::$method);
+        };
+        (@ $kind:ident $method:ident $request:ty) => {};
+    }
+    quorate_proto::with_methods!(assert_each);
 }
 
 /// Members have different salts in a cluster that was migrated from etcd 3.4.

@@ -23,7 +23,7 @@ enum Sender {
 }
 
 impl Access {
-    /// Returns whether a keys API request is permitted, and the user's name if the request is
+    /// Returns whether a keys API request is permitted, and the user if the request is
     /// authenticated.
     ///
     /// # Errors
@@ -33,7 +33,7 @@ impl Access {
         request: &Parts,
         address: Option<IpAddr>,
         needs: v2::RequiredPermission<'_>,
-    ) -> Result<(bool, Option<String>), Status> {
+    ) -> Result<(bool, Option<User>), Status> {
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
         self.member.count_v2_get(accounts.have_directories());
@@ -42,17 +42,22 @@ impl Access {
         }
         Ok(match self.sender(accounts, request, address).await? {
             Sender::Guest => (accounts.permit(None, needs), None),
-            Sender::User(user) => (accounts.permit(Some(&user), needs), Some(user.name)),
+            Sender::User(user) => (accounts.permit(Some(&user), needs), Some(user)),
             Sender::Unknown(_) => (false, None),
         })
     }
 
-    /// Whether a request may change users, roles and members.
+    /// Whether a request may read or change users, roles and members. A change is judged after a
+    /// read index, as in [`Access::confirm`].
     pub async fn permit_v2_administration(
         &self,
         request: &Parts,
         address: Option<IpAddr>,
     ) -> Result<bool, Status> {
+        let is_enabled = Accounts(self.member.published().v2.tree()).are_enabled();
+        if request.method != http::Method::GET && self.may_miss_users(is_enabled) {
+            self.member.read_index().await?;
+        }
         let now = self.member.now();
         let accounts = Accounts(now.v2.tree());
         if !accounts.are_enabled() {

@@ -123,11 +123,6 @@ impl Principal {
         self.bearer.as_ref().map(|bearer| &*bearer.user)
     }
 
-    /// The bearer, if its token is bound to a password.
-    pub fn bound_to_password(&self) -> Option<&Bearer> {
-        self.bearer.as_ref().filter(|bearer| bearer.stamp.is_some())
-    }
-
     /// Whether there is no credential.
     pub fn is_nobody(&self) -> bool {
         self.bearer.is_none()

@@ -3,6 +3,7 @@
 pub mod hub_backlog;
 pub mod limiter;
 pub mod liveness;
+pub mod proof;
 pub mod replication_stats;
 pub mod shared;
 pub mod value_cache;

@@ -12,10 +12,10 @@ use crate::features::auth::access::denied;
 use crate::features::auth::call::Call;
 use crate::features::auth::tokens::{failed, invalid};
 use crate::kit::ctl;
-use crate::kit::deadlines::TIMEOUT;
+use crate::kit::deadlines::{LONG_TTL, TIMEOUT};
 use crate::kit::login::{CHEAP, Session, User, login, password, secure};
 use crate::kit::rig::cluster::{Cluster, Options};
-use crate::kit::rig::net::Node;
+use crate::kit::rig::net::{Node, Rule};
 use crate::kit::rig::program::Program;
 use crate::kit::rig::{run, wait_for};
 use crate::kit::server::{Api, GrpcError, get, revision, said, subjects};
@@ -62,6 +62,39 @@ async fn secured_by(node: Node, options: Options, users: &[User]) -> Cluster {
 
 fn mixed(programs: [Program; 3]) -> Options {
     Options { own_programs: programs.into(), ..Options::default() }
+}
+
+/// The delay only gives a member that does not wait for the new password the time to show it.
+#[test]
+fn a_follower_that_lags_makes_no_change_for_the_token_of_an_old_password() {
+    needs::require!(Slow);
+    let key = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tokens/hmac");
+    for tokens in ["simple", &format!("jwt,sign-method=HS256,ttl=1h,priv-key={key}")] {
+        run(async {
+            let options = Options::default().with(&CHEAP).with(&["--auth-token", tokens]);
+            let cluster = Cluster::start(Program::Quorate, 3, options).await;
+            let (leader, follower) = (cluster.leader().await, cluster.follower().await);
+            secure(api(&cluster, leader), &[]).await;
+            let old = session(&cluster, follower, "root").await;
+            let grant = old.ask(pb::LeaseGrantRequest { id: 7, ttl: LONG_TTL });
+            old.api.lease.clone().lease_grant(grant).await.unwrap();
+            let delay = Rule { delay: Duration::from_millis(500), ..Rule::default() };
+            cluster.net.set(leader, follower, delay);
+            old.at(api(&cluster, leader)).change_password("root", "new").await.unwrap();
+
+            let Api { mut kv, mut lease, cluster: mut members, .. } = old.api.clone();
+            let peer_ur_ls = vec!["http://127.0.0.1:1".to_owned()];
+            let (password, added, compacted, revoked) = tokio::join!(
+                old.change_password("root", "mine"),
+                members.member_add(old.ask(pb::MemberAddRequest { peer_ur_ls, is_learner: true })),
+                kv.compact(old.ask(pb::CompactionRequest { revision: 1, physical: false })),
+                lease.lease_revoke(old.ask(pb::LeaseRevokeRequest { id: 7 })),
+            );
+            let others = [added.err(), compacted.err(), revoked.err()].map(|it| it.map(said));
+            assert_eq!((password, others), (Err(invalid()), [(); 3].map(|()| Some(invalid()))));
+            session_with(&cluster, leader, "root", "new").await;
+        });
+    }
 }
 
 /// Checks that all members have the same data, and the same users as far as clients can see them.

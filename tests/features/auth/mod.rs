@@ -12,5 +12,6 @@ mod call;
 pub mod cluster;
 mod etcdctl;
 mod jwt;
+mod streams;
 mod tokens;
 mod waiters;

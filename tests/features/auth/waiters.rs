@@ -16,11 +16,13 @@ use crate::features::auth::access::denied;
 use crate::features::auth::tokens::invalid;
 use crate::features::limits::wait_metric;
 use crate::kit::deadlines::{LONG_TTL, TIMEOUT};
-use crate::kit::login::{Session, User, password, secured};
+use crate::kit::login::{Session, User, password, secured_with};
 use crate::kit::rig::wait_for;
 use crate::kit::server::{GrpcError, Kind, Member, kv, said, span};
 
 const USER: User = ("user", &[(Type::Readwrite, "q/", "q0")]);
+
+const KEY: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/tokens/hmac");
 
 #[derive(Clone, Copy, Debug)]
 enum Service {
@@ -40,7 +42,16 @@ struct Held {
 
 impl Held {
     async fn new(service: Service) -> Held {
-        let (member, root) = secured(Kind::Redb, &[USER]).await;
+        Held::with_flags(service, &[]).await
+    }
+
+    async fn with_signed_tokens(service: Service) -> Held {
+        let option = format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={KEY}");
+        Held::with_flags(service, &[&option]).await
+    }
+
+    async fn with_flags(service: Service, flags: &[&str]) -> Held {
+        let (member, root) = secured_with(Kind::Redb, flags, &[USER]).await;
         for id in 1..=3 {
             let request = root.ask(pb::LeaseGrantRequest { id, ttl: LONG_TTL });
             root.api.lease.clone().lease_grant(request).await.unwrap();
@@ -83,7 +94,26 @@ impl Held {
         self.root.api.lease.clone().lease_revoke(request).await.unwrap();
     }
 
-    /// Setting a password ends the user's tokens as their expiry does, but at a known moment.
+    /// Begins a call with a token of the user, and waits until that has expired. On a busy machine
+    /// it may expire too early, and `begin` then returns `None`.
+    async fn outlive_token<T>(&self, begin: impl AsyncFn(&Session) -> Option<T>) -> (Session, T) {
+        let revision = self.root.auth_revision().await;
+        let key = jsonwebtoken::EncodingKey::from_secret(&std::fs::read(KEY).unwrap()).unwrap();
+        let (user, begun) = wait_for("a call with a valid token", || async {
+            let exp = jsonwebtoken::get_current_timestamp() + 2;
+            let claims = serde_json::json!({"username": "user", "revision": revision, "exp": exp});
+            let token = jsonwebtoken::encode(&Default::default(), &claims, &key).unwrap();
+            let user = Session::with_token(self.member.api(), &token);
+            begin(&user).await.map(|begun| (user, begun)).ok_or("it was refused".to_owned())
+        })
+        .await;
+        wait_for("the token to expire", || async {
+            (user.get("q/1").await == Err(invalid())).then_some(()).ok_or(String::new())
+        })
+        .await;
+        (user, begun)
+    }
+
     async fn end_tokens(&self) {
         self.root.change_password("user", &password("user")).await.unwrap();
         assert_eq!(self.user.get("q/1").await, Err(invalid()));
@@ -92,19 +122,43 @@ impl Held {
 
 #[tokio::test]
 async fn a_waiter_outlives_its_token_but_needs_one_to_begin() {
+    needs::require!(Slow);
     for service in SERVICES {
-        let held = Held::new(service).await;
+        let held = Held::with_signed_tokens(service).await;
         let ahead = held.join(&held.root, 2);
         held.wait_for_keys(2).await;
-        let waiter = held.join(&held.user, 3);
-        held.wait_for_keys(3).await;
-        held.end_tokens().await;
+        let (user, waiter) = held
+            .outlive_token(async |user| {
+                let waiter = held.join(user, 3);
+                wait_for("a third key, or a refusal", || async {
+                    let is_in = held.root.get("q/3").await.unwrap().is_some();
+                    (is_in || waiter.is_finished()).then_some(()).ok_or(String::new())
+                })
+                .await;
+                (!waiter.is_finished()).then_some(waiter)
+            })
+            .await;
         // The waiter has to read the queue again, and to watch another key.
         held.revoke(2).await;
         held.revoke(1).await;
         assert_eq!(waiter.await.unwrap(), Ok(()), "{service:?}");
         ahead.await.unwrap().unwrap_err();
-        assert_eq!(held.join(&held.user, 3).await.unwrap(), Err(invalid()), "{service:?}");
+        assert_eq!(held.join(&user, 3).await.unwrap(), Err(invalid()), "{service:?}");
+    }
+}
+
+#[tokio::test]
+async fn a_waiter_with_an_old_password_does_not_win_and_blocks_nobody() {
+    for service in SERVICES {
+        let held = Held::new(service).await;
+        let waiter = held.join(&held.user, 2);
+        held.wait_for_keys(2).await;
+        let behind = held.join(&held.root, 3);
+        held.wait_for_keys(3).await;
+        held.end_tokens().await;
+        held.revoke(1).await;
+        assert_eq!(waiter.await.unwrap(), Err(invalid()), "{service:?}");
+        assert_eq!(behind.await.unwrap(), Ok(()), "{service:?}");
     }
 }
 
@@ -163,19 +217,21 @@ async fn a_waiter_that_may_no_longer_read_fails_in_its_turn() {
 
 #[tokio::test]
 async fn an_observer_outlives_its_token() {
-    let held = Held::new(Service::Election).await;
-    let observe = || async {
-        let request = held.user.ask(LeaderRequest { name: "q".into() });
+    needs::require!(Slow);
+    let held = Held::with_signed_tokens(Service::Election).await;
+    let observe = async |user: &Session| {
+        let request = user.ask(LeaderRequest { name: "q".into() });
         ElectionClient::new(held.member.channel()).observe(request).await.unwrap().into_inner()
     };
-    let mut leaders = observe().await;
-    let mut next = async || kv(&leaders.message().await.unwrap().unwrap().kv.unwrap()).lease;
-    assert_eq!(next().await, 1);
-    held.end_tokens().await;
+    let begin = async |user: &Session| {
+        let mut leaders = observe(user).await;
+        leaders.message().await.ok().flatten().map(|_| leaders)
+    };
+    let (user, mut leaders) = held.outlive_token(begin).await;
     held.revoke(1).await;
     held.join(&held.root, 2).await.unwrap().unwrap();
-    assert_eq!(next().await, 2);
-    let late = observe().await.message().await.map_err(said);
+    assert_eq!(kv(&leaders.message().await.unwrap().unwrap().kv.unwrap()).lease, 2);
+    let late = observe(&user).await.message().await.map_err(said);
     assert_eq!(late, Err(invalid()), "a new observer needs a token");
 }
 

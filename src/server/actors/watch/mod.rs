@@ -22,6 +22,7 @@
 
 mod backlog;
 mod jobs;
+mod logins;
 mod outbox;
 mod permits;
 mod retention;
@@ -41,6 +42,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use self::jobs::Jobs;
 pub use self::jobs::{Encoded, spare};
+pub use self::logins::{AfterLogin, Login};
 pub use self::outbox::Outbox;
 pub use self::permits::{GRACE, Permit, RulesChanged, cancel_reason};
 use quorate_core::admission::{Cost, Flow};
@@ -131,6 +133,8 @@ struct Stream {
     reader: Option<oneshot::Sender<()>>,
     /// The permits of the stream's watchers, by watcher ID.
     permits: BTreeMap<i64, Permit>,
+    /// `None` if the watchers need no permission after their creation.
+    login: Option<Box<Login>>,
 }
 
 /// Owns all watchers.
@@ -416,8 +420,8 @@ impl Handler<Open> for WatchHub {
             self.retention.compacted(compacted, &mut self.hub);
         }
         self.hub.open(stream, self.shared.now());
-        let permits = BTreeMap::new();
-        let open = Stream { responses, flow: NO_FLOW, large_scan: None, reader: None, permits };
+        let (large_scan, reader, permits, login) = Default::default();
+        let open = Stream { responses, flow: NO_FLOW, large_scan, reader, permits, login };
         self.streams.insert(stream, open);
         self.show_stats();
     }
@@ -438,10 +442,12 @@ impl Handler<StreamRequest> for WatchHub {
             let now = self.shared.now();
             let created = self.hub.request(ask.stream, ask.request, ask.permission, &history, now);
             drop(history);
-            if let Some((id, permit)) = created.zip(ask.permit) {
+            if let Some((id, mut permit)) = created.zip(ask.permit) {
+                open.login = permit.login.take();
                 open.permits.insert(id, permit);
-                // Check the permit now, because the permission may have been revoked since the
-                // request was authorized.
+                // Check now, because the login or the permission may have ended since the request
+                // was authorized.
+                self.check_login(ask.stream, ctx);
                 self.check_permit(ask.stream, id, ctx);
             }
         }

@@ -2,7 +2,7 @@
 //!
 //! The applier publishes an auth change before it sends any later events, and the hub checks the
 //! published state before it handles any message. So a watcher never receives an event that was
-//! applied after its user lost read permission.
+//! applied after its user lost read permission, or after its login ended (`logins.rs`).
 //!
 //! A watcher that loses its permission is paused, and cancelled only after [`GRACE`], because an
 //! operator who edits a role often revokes a permission and then grants it again. A block rule
@@ -19,7 +19,7 @@ use quorate_core::types::Uptime;
 use quorate_core::watch::{CancelReason, StreamId};
 use tonic::Status;
 
-use super::WatchHub;
+use super::{Login, WatchHub};
 use crate::state::limiter::{Holder, Policy, WatchTicket};
 use crate::state::shared::PublishedState;
 
@@ -37,8 +37,8 @@ pub struct RulesChanged;
 /// The client for which a watcher was authorized, and the checks that apply to the watcher.
 pub struct Permit {
     holder: Arc<Holder>,
-    /// Whether the watcher needs its user's read permission. False if authentication was disabled.
-    is_checked: bool,
+    /// The login whose user needs the read permission, if one does. The hub moves it to the stream.
+    pub(super) login: Option<Box<Login>>,
     /// Whether limits pause the watcher. Those of the member's own lock service are exempt.
     is_limited: bool,
     start_revision: i64,
@@ -54,14 +54,14 @@ pub struct Permit {
 impl Permit {
     pub fn new(
         holder: Arc<Holder>,
-        is_checked: bool,
+        login: Option<Login>,
         is_limited: bool,
         start_revision: i64,
         turn: Option<Uptime>,
         ticket: WatchTicket,
     ) -> Self {
-        let (deadline, waits) = (None, false);
-        Permit { holder, is_checked, is_limited, start_revision, deadline, turn, waits, ticket }
+        let (login, deadline, waits) = (login.map(Box::new), None, false);
+        Permit { holder, login, is_limited, start_revision, deadline, turn, waits, ticket }
     }
 }
 
@@ -78,12 +78,23 @@ fn awaits_unlock(state: &PublishedState, key: &[u8], start: i64) -> bool {
 /// The auth store and the policy that all permits were last checked against.
 #[derive(Default)]
 pub(super) struct Checked {
-    auth: Arc<AuthStore>,
+    pub(super) auth: Arc<AuthStore>,
     policy: Arc<Policy>,
     /// Whether the member may differ from an etcd. All watchers are paused meanwhile.
     is_in_doubt: bool,
     has_timer: bool,
     next_warning: Option<Uptime>,
+}
+
+impl Checked {
+    /// Whether a warning may be logged. If so, the next one has to wait.
+    pub(super) fn may_warn(&mut self, now: Uptime) -> bool {
+        let is_due = self.next_warning.is_none_or(|at| at <= now);
+        if is_due {
+            self.next_warning = Some(now.plus_ms(WARNING_INTERVAL_MS));
+        }
+        is_due
+    }
 }
 
 /// Formats an error as a `cancel_reason`. The text must be etcd's, because clients compare it.
@@ -120,13 +131,17 @@ impl WatchHub {
     }
 
     /// Checks all watchers. With `only_waiting`, checks only those that wait for their turn, for
-    /// room, or for the end of their grace period.
+    /// room, for a login, or for the end of their grace period.
     fn check_permits(&mut self, only_waiting: bool, ctx: &mut Context<Self>) {
         let mut streams = Vec::from_iter(self.streams.keys().copied());
         streams.sort();
         for stream in streams {
-            let permits = self.streams[&stream].permits.iter();
-            let due = permits.filter(|(_, permit)| !only_waiting || permit.waits);
+            let login = self.streams[&stream].login.as_ref();
+            if login.is_some_and(|login| !only_waiting || login.is_awaited()) {
+                self.check_login(stream, ctx);
+            }
+            let Some(open) = self.streams.get(&stream) else { continue };
+            let due = open.permits.iter().filter(|(_, permit)| !only_waiting || permit.waits);
             for id in Vec::from_iter(due.map(|(id, _)| *id)) {
                 self.check_permit(stream, id, ctx);
             }
@@ -134,7 +149,7 @@ impl WatchHub {
     }
 
     pub(super) fn check_permit(&mut self, stream: StreamId, id: i64, ctx: &mut Context<Self>) {
-        let Checked { auth, policy, is_in_doubt, next_warning, .. } = &mut self.checked;
+        let Checked { auth, policy, is_in_doubt, .. } = &self.checked;
         let Some(open) = self.streams.get_mut(&stream) else { return };
         let (Some(permit), Some((key, end))) =
             (open.permits.get_mut(&id), self.hub.range_of(stream, id))
@@ -142,9 +157,12 @@ impl WatchHub {
             return;
         };
         let client = permit.holder.client();
-        permit.is_checked &= auth.enabled();
         let now = self.shared.now();
-        if !permit.is_checked || auth.may_read(client.user, key, end) {
+        if open.login.as_ref().is_some_and(|login| login.is_awaited()) {
+            (permit.waits, permit.deadline) = (true, None);
+            return self.hub.pause(stream, id, true);
+        }
+        if open.login.as_ref().is_none_or(|login| auth.may_read(login.proof.user(), key, end)) {
             permit.deadline = None;
             permit.turn.take_if(|turn| *turn <= now);
             let has_room = permit.ticket.take_room();
@@ -171,8 +189,7 @@ impl WatchHub {
             return;
         }
         permit.waits = true;
-        if permit.deadline.is_none() && next_warning.is_none_or(|at| at <= now) {
-            *next_warning = Some(now.plus_ms(WARNING_INTERVAL_MS));
+        if permit.deadline.is_none() && self.checked.may_warn(now) {
             tracing::warn!(
                 user = client.user,
                 key = %key.escape_ascii(),
@@ -194,7 +211,7 @@ impl WatchHub {
         }
     }
 
-    fn check_again(&mut self, ctx: &mut Context<Self>) {
+    pub(super) fn check_again(&mut self, ctx: &mut Context<Self>) {
         if !std::mem::replace(&mut self.checked.has_timer, true) {
             ctx.run_later(Duration::from_secs(1), |this, ctx| {
                 this.checked.has_timer = false;
@@ -205,17 +222,21 @@ impl WatchHub {
         }
     }
 
-    /// Ends the streams whose last watcher has lost its permission. Their queued responses are
-    /// still sent first.
+    /// Ends the streams whose last watcher has lost its permission.
     pub(super) fn end_denied_streams(&mut self) {
         for stream in std::mem::take(&mut self.denied) {
-            if self.streams.get(&stream).is_some_and(|open| open.permits.is_empty())
-                && let Some(ended) = self.streams.remove(&stream)
-            {
-                self.shared.hub_backlog.set_has_streams(!self.streams.is_empty());
-                ended.responses.end_with(denial());
-                self.hub.close(stream);
+            if self.streams.get(&stream).is_some_and(|open| open.permits.is_empty()) {
+                self.end_stream(stream, denial());
             }
+        }
+    }
+
+    /// Ends a stream with an error. The responses in its outbox are still sent first.
+    pub(super) fn end_stream(&mut self, stream: StreamId, error: Status) {
+        if let Some(ended) = self.streams.remove(&stream) {
+            self.shared.hub_backlog.set_has_streams(!self.streams.is_empty());
+            ended.responses.end_with(error);
+            self.hub.close(stream);
         }
     }
 }

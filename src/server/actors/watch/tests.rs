@@ -17,6 +17,7 @@ use quorate_proto::mvccpb;
 use super::*;
 use crate::scheduler::Scheduler;
 use crate::state::limiter::{Arrival, Holder};
+use crate::state::proof::{NewLogins, Proof};
 use crate::state::shared::tests::Bench;
 
 /// The memory budget for watches.
@@ -128,6 +129,10 @@ impl Rig {
     }
 
     async fn watch_as_app(&self, stream: u64) -> Outbox {
+        self.watch_with(stream, Login::new(Proof::Name("app".into()), AfterLogin::End)).await
+    }
+
+    async fn watch_with(&self, stream: u64, login: Login) -> Outbox {
         let mut responses = self.open(stream);
         let holder = Holder::new(Client { user: "app", address: None });
         let ticket =
@@ -135,7 +140,7 @@ impl Rig {
         let request =
             WatchRequest { request_union: Some(RequestUnion::CreateRequest(prefix("k"))) };
         let (permit, room) =
-            (Some(Permit::new(holder, true, true, 0, None, ticket)), oneshot::channel().0);
+            (Some(Permit::new(holder, Some(login), true, 0, None, ticket)), oneshot::channel().0);
         let stream = StreamId(stream);
         self.hub.do_send(StreamRequest {
             stream,
@@ -183,6 +188,51 @@ fn a_watcher_without_its_right_keeps_its_history_and_is_cancelled_after_the_grac
         }
         assert!((GRACE..GRACE + Duration::from_secs(2)).contains(&began.elapsed()));
         rig.bench.shared.limiter.visit_watches(|client, _| panic!("{client:?} is still counted"));
+    });
+}
+
+#[test]
+fn a_stream_whose_password_has_changed_waits_as_long_as_its_client_needs() {
+    use quorate_proto::etcdserverpb as pb;
+    System::new().block_on(async {
+        tokio::time::pause();
+        let mut rig = Rig::new(HubOptions::default());
+        rig.add_reader().await;
+        let (name, hashed_password) = ("user".to_owned(), "b2xk".to_owned());
+        let add = pb::AuthUserAddRequest { name: name.clone(), hashed_password, ..<_>::default() };
+        rig.apply(Command::AuthUserAdd(add)).await;
+        let grant = pb::AuthUserGrantRoleRequest { user: name.clone(), role: "root".to_owned() };
+        rig.apply(Command::AuthUserGrantRole(grant)).await;
+        let shared = rig.bench.shared.clone();
+        let proof = || Proof::of_token("user".into(), &shared.published.load().auth);
+        let (silent, renewing) = (Arc::<NewLogins>::default(), Arc::<NewLogins>::default());
+        let mut ending = Vec::new();
+        let cases = [
+            (AfterLogin::End, Duration::ZERO),
+            (AfterLogin::Reopen(renewing.clone()), Duration::ZERO),
+            (AfterLogin::Reopen(silent.clone()), logins::REOPEN_AFTER),
+            (AfterLogin::Resume(silent), GRACE),
+        ];
+        for (stream, (after, wait)) in (1..).zip(cases) {
+            ending.push((rig.watch_with(stream, Login::new(proof(), after)).await, wait));
+        }
+        let mut resumed =
+            rig.watch_with(0, Login::new(proof(), AfterLogin::Resume(renewing.clone()))).await;
+
+        let (hashed_password, began) = ("bmV3".to_owned(), tokio::time::Instant::now());
+        let change = pb::AuthUserChangePasswordRequest { name, hashed_password, ..<_>::default() };
+        rig.apply(Command::AuthUserChangePassword(change)).await;
+        rig.put("k1", 1).await;
+        assert!(resumed.next().now_or_never().is_none() && renewing.is_awaited());
+        renewing.show(proof());
+        for (mut responses, wait) in ending {
+            assert!(responses.next().await.is_none(), "{wait:?}");
+            assert_eq!(responses.take_error().unwrap().code(), tonic::Code::Unavailable);
+            assert!((wait..wait + Duration::from_secs(3)).contains(&began.elapsed()), "{wait:?}");
+        }
+        tokio::time::resume();
+        assert_eq!(keys(&mut resumed, 1).await, ["k1"]);
+        assert!(!renewing.is_awaited());
     });
 }
 

@@ -16,6 +16,7 @@ use crate::admission::send_turns::SendTurns;
 use crate::audit::Client;
 use crate::scheduler::Reservation;
 use crate::socket::Addresses;
+use crate::state::proof::NewLogins;
 
 /// How a connection is to be closed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -39,6 +40,8 @@ pub struct Account {
     /// The first user that has authenticated on the connection.
     user: OnceLock<Name>,
     pub(crate) client: OnceLock<Client>,
+    /// Set once the connection has a watch that could wait for a new login.
+    pub(crate) new_logins: OnceLock<Arc<NewLogins>>,
     /// Requests are never refused while the connection holds at most this many request bytes.
     assured: usize,
     requests: BatchedCounter<BYTES_GRAIN>,
@@ -72,6 +75,7 @@ impl Account {
             labels: OnceLock::new(),
             user: OnceLock::new(),
             client: OnceLock::new(),
+            new_logins: OnceLock::new(),
             assured,
             requests: BatchedCounter::default(),
             replies: BatchedCounter::default(),

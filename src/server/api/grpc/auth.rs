@@ -10,31 +10,22 @@ use quorate_proto::etcdserverpb as pb;
 use quorate_telemetry::metrics::Method;
 use tonic::{Request, Response, Status};
 
-use super::applied_response::{FromReply, propose};
+use super::applied_response::propose;
 use super::call::{RequestContext, unary};
-use super::failover;
+use super::{failover, watch_login};
 use crate::access::Access;
 use crate::admission::address_of;
-use crate::auth::identity::Principal;
+use crate::auth::identity::{Credentials, Principal};
 use crate::status;
 
 #[derive(Clone)]
 pub struct Auth(pub Arc<Access>);
 
 impl Auth {
-    async fn propose<R: FromReply>(
-        &self,
-        principal: &Principal,
-        command: Command,
-    ) -> Result<R, Status> {
-        self.0.confirm_token(principal).await?;
-        propose(&self.0, principal, command).await
-    }
-
     /// Returns the plaintext password and clears it in the request, so that the raft log gets only
     /// the hash. If etcd 3.4 may apply the log, the plaintext stays in the request, because 3.4
     /// ignores the hash and would set an empty password. A mere default does not justify that.
-    async fn take_password(
+    fn take_password(
         &self,
         password: &mut String,
         principal: &Principal,
@@ -47,7 +38,7 @@ impl Auth {
         if member.is_etcd_wanted() {
             return Ok(password.clone());
         }
-        self.0.permit_now(principal, asked).await?;
+        self.0.permit(principal, asked)?;
         Err(Status::failed_precondition(
             "etcdserver: the cluster version is held at 3.4, so a new password would enter the WAL \
              in clear: restart all members with --hold-cluster-version=false, which ends the way \
@@ -60,7 +51,7 @@ impl Auth {
 macro_rules! proposed {
     ($self:ident, $request:ident, $method:ident, $command:ident) => {{
         let run =
-            |r, principal| async move { $self.propose(&principal, Command::$command(r)).await };
+            |r, principal| async move { propose(&$self.0, &principal, Command::$command(r)).await };
         unary(&$self.0, Method::$method, |_| false, $request, run).await
     }};
 }
@@ -88,7 +79,7 @@ impl pb::auth_server::Auth for Auth {
         let run = |asked, principal| async move {
             let member = &self.0.member;
             if !member.needs_etcd_3_4_compat() {
-                return self.propose(&principal, Command::AuthStatus(asked)).await;
+                return propose(&self.0, &principal, Command::AuthStatus(asked)).await;
             }
             // Answer without a proposal, because etcd 3.4 panics when it applies this request.
             member.read_index().await?;
@@ -108,7 +99,13 @@ impl pb::auth_server::Auth for Auth {
     ) -> Result<Response<pb::AuthenticateResponse>, Status> {
         let address = address_of(request.extensions());
         let repeats = failover::repeats_calls(RequestContext::of(&request));
-        let run = |r, _| self.0.log_in(r, address);
+        let account = RequestContext::of(&request).account().cloned();
+        let run = |r, _| async move {
+            let login = self.0.log_in(r, address).await?;
+            let credentials = Credentials::handed_on(Some(&login.token));
+            watch_login::show(&self.0, account.as_deref(), credentials);
+            Ok(login)
+        };
         match unary(&self.0, Method::Authenticate, |_| false, request, run).await {
             Err(status) if repeats => Err(failover::failed_login(status).await),
             answer => answer,
@@ -119,16 +116,19 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserAddRequest>,
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
+        let credentials = RequestContext::of(&request).credentials().to_owned();
         let run = |mut add: pb::AuthUserAddRequest, principal| async move {
             if add.options.is_some_and(|options| options.no_password) {
                 add.password.clear();
             } else {
                 let asked = AccessRequest::UserAdd;
-                let clear = self.take_password(&mut add.password, &principal, asked).await?;
+                let clear = self.take_password(&mut add.password, &principal, asked)?;
                 add.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
             validate::user_add(&add).map_err(status::of)?;
-            self.propose(&principal, Command::AuthUserAdd(add)).await
+            // The hash may have waited for long.
+            let principal = self.0.let_in(credentials.borrowed(), &add).await?;
+            propose(&self.0, &principal, Command::AuthUserAdd(add)).await
         };
         unary(&self.0, Method::UserAdd, |_| false, request, run).await
     }
@@ -158,9 +158,10 @@ impl pb::auth_server::Auth for Auth {
         &self,
         request: Request<pb::AuthUserChangePasswordRequest>,
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
+        let credentials = RequestContext::of(&request).credentials().to_owned();
         let run = |mut change: pb::AuthUserChangePasswordRequest, principal| async move {
             let asked = AccessRequest::UserChangePassword;
-            let clear = self.take_password(&mut change.password, &principal, asked).await?;
+            let clear = self.take_password(&mut change.password, &principal, asked)?;
             if !clear.is_empty() {
                 change.hashed_password = self.0.hash_password(clear, &principal, asked).await?;
             }
@@ -169,7 +170,9 @@ impl pb::auth_server::Auth for Auth {
                     "etcdserver: etcd 3.4 would set the empty password: send the password, not its hash",
                 ));
             }
-            self.propose(&principal, Command::AuthUserChangePassword(change)).await
+            // The hash may have waited for long.
+            let principal = self.0.let_in(credentials.borrowed(), &change).await?;
+            propose(&self.0, &principal, Command::AuthUserChangePassword(change)).await
         };
         unary(&self.0, Method::UserChangePassword, |_| false, request, run).await
     }
@@ -194,7 +197,7 @@ impl pb::auth_server::Auth for Auth {
     ) -> Result<Response<pb::AuthRoleAddResponse>, Status> {
         let run = |add: pb::AuthRoleAddRequest, principal| async move {
             validate::role_add(&add).map_err(status::of)?;
-            self.propose(&principal, Command::AuthRoleAdd(add)).await
+            propose(&self.0, &principal, Command::AuthRoleAdd(add)).await
         };
         unary(&self.0, Method::RoleAdd, |_| false, request, run).await
     }
@@ -240,7 +243,7 @@ impl pb::auth_server::Auth for Auth {
                 self.0.permit(&principal, AccessRequest::RoleGrantPermission)?;
                 return Err(status::invalid_auth_mgmt());
             }
-            self.propose(&principal, Command::AuthRoleGrantPermission(grant)).await
+            propose(&self.0, &principal, Command::AuthRoleGrantPermission(grant)).await
         };
         unary(&self.0, Method::RoleGrantPermission, |_| false, request, run).await
     }

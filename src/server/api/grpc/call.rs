@@ -29,7 +29,7 @@ use tonic::{Code, Extensions, Request, Response, Status};
 use super::audit::{Audited, Auditor, CallRecord};
 use super::deadline::{self, within};
 use super::read::Answer;
-use super::{failover, limited, slow_log, traced};
+use super::{failover, limited, slow_log, traced, watch_login};
 use crate::access::{Access, Authorize, AuthorizeAt, Caller};
 use crate::admission::memory_budget::Account;
 use crate::admission::{first_key, flow_of, labels_of, metered_body};
@@ -228,7 +228,12 @@ fn asked_by(method: Method, request: &dyn AnyRequest) -> Option<AccessRequest<'_
             .map(|revoke| AccessRequest::LeaseRevoke(LeaseId(revoke.id))),
         // These need the permission of `Status`, but no etcd has them.
         (Method::Metrics | Method::RevisionTimes, _) => None,
-        (_, AuthorizeAt::Ingress(asked)) => Some(asked),
+        (
+            _,
+            AuthorizeAt::Ingress(asked)
+            | AuthorizeAt::Change(asked)
+            | AuthorizeAt::LocalChange(asked),
+        ) => Some(asked),
         _ => None,
     }
 }
@@ -373,6 +378,7 @@ impl<'c> UnaryCall<'c> {
         self.used.labels = self.used.labels.with_user(principal.user());
         if let Some(account) = self.origin.account().filter(|_| !principal.is_nobody()) {
             account.note_user(principal.user());
+            watch_login::show(self.access, Some(account), self.credentials);
         }
         let turn = limited::take_turn(self.access, self.origin, &principal, request).await?;
         // Exclude the rate-limit delay, so that it does not make the call count as slow.

@@ -147,6 +147,7 @@ impl Observer {
             }
             reply => reply?,
         };
+        reader.check_login()?;
         let seen = at.unwrap_or(reply.header.map_or(0, |header| header.revision));
         let Some(raw) = reply.kvs.into_iter().next() else {
             return self.caller.watch_arrivals(&self.queue, seen + 1).map(ObserverState::Vacant);

@@ -32,6 +32,7 @@ use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, stopped_or_leaderless};
 use super::unary::GrpcBody;
+use super::watch_login;
 use crate::access::{self, Access, Caller};
 use crate::admission::memory_budget::Account;
 use crate::admission::{labels_of, limited_client};
@@ -106,6 +107,7 @@ impl Lease {
             let caller = Caller { credentials, remote, agent: sender.agent.as_deref() };
             self.0.note_failure(Some(Call::KeepAlive), Method::LeaseKeepAlive, status, caller);
         })?;
+        watch_login::show(&self.0, sender.account.as_deref(), credentials);
         // As in etcd, the reply has the revision from before the renewal.
         let header = self.0.member.current_header();
         let renewal = self.0.member.keep_alive(LeaseId(id));

@@ -18,12 +18,13 @@ use tonic::Status;
 use super::call::{InternalCall, RequestContext};
 use super::concurrency::Queue;
 use super::range_stream::ChunkedRange;
+use super::watch_login::WatchLogin;
 use super::{OversizedTxn, deadline, exempt};
 use crate::access::{Access, check};
 use crate::actors::watch::Permit;
 use crate::admission::limited_client;
 use crate::admission::memory_budget::Account;
-use crate::auth::identity::Principal;
+use crate::auth::identity::{Credentials, Principal};
 use crate::state::limiter::{Arrival, Holder, Turn};
 
 pub type AnyRequest = dyn Any + Send + Sync;
@@ -165,6 +166,7 @@ fn is_permitted(access: &Access, principal: &Principal, operations: &[Operation<
 pub struct Watchers {
     account: Option<Arc<Account>>,
     is_internal: bool,
+    login: WatchLogin,
     /// The client (user and address) of the latest watcher, shared by that client's watchers.
     holder: Option<Arc<Holder>>,
 }
@@ -172,7 +174,8 @@ pub struct Watchers {
 impl Watchers {
     pub fn of(origin: RequestContext<'_>) -> Self {
         let is_internal = origin.extensions.get::<InternalCall>().is_some();
-        Watchers { account: origin.account().cloned(), is_internal, holder: None }
+        let (account, login) = (origin.account().cloned(), WatchLogin::of(origin));
+        Watchers { account, is_internal, login, holder: None }
     }
 
     /// Admits or rejects a watcher that `principal` is already authorized for. Creating it counts
@@ -184,6 +187,7 @@ impl Watchers {
         &mut self,
         access: &Access,
         principal: &Principal,
+        credentials: Credentials<&str>,
         create: &pb::WatchCreateRequest,
     ) -> Result<Permit, Status> {
         let member = &access.member;
@@ -210,7 +214,8 @@ impl Watchers {
         // The lock service waits for a delete, and then reads the queue, which checks the rights.
         // If it missed the delete, its key would hold up those behind it.
         let awaits_turn = self.is_internal && create.filters == [i32::from(FilterType::Noput)];
-        let is_checked = member.limits().recheck_watches && !principal.is_nobody() && !awaits_turn;
-        Ok(Permit::new(holder, is_checked, !is_exempt, create.start_revision, turn, ticket))
+        let is_checked = member.limits().recheck_watches && !awaits_turn;
+        let login = is_checked.then(|| self.login.now(access, credentials));
+        Ok(Permit::new(holder, login, !is_exempt, create.start_revision, turn, ticket))
     }
 }

@@ -3,13 +3,14 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use quorate_core::auth::access::RequiredPermission;
 use quorate_core::limits::{DURATION_MAX, RULES_MAX, Rule};
 use quorate_proto::quoratepb as pb;
 use quorate_telemetry::metrics::Method;
 use tokio::time::{Instant, sleep};
 use tonic::{Request, Response, Status};
 
-use super::call::unary;
+use super::call::{RequestContext, unary};
 use crate::access::Access;
 use crate::actors::limits::{AddRule, BeginTrial, Change, RemoveRule};
 use crate::member::Member;
@@ -152,7 +153,12 @@ impl pb::limits_server::Limits for Limits {
         &self,
         request: Request<pb::TryLimitsRequest>,
     ) -> Result<Response<pb::LimitsResponse>, Status> {
-        let run = |request, _| try_out(&self.0.member, request);
+        let credentials = RequestContext::of(&request).credentials().to_owned();
+        let run = |request, _| async move {
+            let proof = self.0.proof(credentials.borrowed());
+            let found = try_out(&self.0.member, request).await?;
+            self.0.check_proof(&proof, &RequiredPermission::Root).map(|()| found)
+        };
         unary(&self.0, Method::TryLimits, |_| true, request, run).await
     }
 

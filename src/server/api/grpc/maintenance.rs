@@ -9,7 +9,7 @@ use futures_util::{TryStreamExt, stream};
 use prost::Message as _;
 use quorate_core::admission::Cost;
 use quorate_core::admission::top::Usage;
-use quorate_core::auth::access::AccessRequest;
+use quorate_core::auth::access::{AccessRequest, RequiredPermission};
 use quorate_core::cluster::downgrade;
 use quorate_core::cluster::membership::Version;
 use quorate_core::command::Command;
@@ -24,7 +24,7 @@ use tokio::sync::mpsc;
 use tonic::{Code, Request, Response, Status};
 
 use super::applied_response::propose;
-use super::call::{open_stream, unary};
+use super::call::{RequestContext, open_stream, unary};
 use super::deadline::{self, Deadline};
 use super::response_stream::{AbortableStream, MeteredStream, Responses, leaderless};
 use super::snapshot::Snapshots;
@@ -315,8 +315,15 @@ impl pb::maintenance_server::Maintenance for Maintenance {
                 drop(sender.send(Err(status)).await);
             }
         });
+        let access = self.access.clone();
+        let proof = access.proof(RequestContext::of(&request).credentials());
         let replies = stream::unfold(receiver, |mut receiver| async move {
             receiver.recv().await.map(|item| (item, receiver))
+        });
+        let replies = replies.and_then(move |chunk| {
+            std::future::ready(
+                access.check_proof(&proof, &RequiredPermission::Root).map(|()| chunk),
+            )
         });
         let member = self.access.member.clone();
         let labels = labels_of(request.extensions().get(), b"").with_user(principal.user());

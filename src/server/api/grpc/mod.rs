@@ -53,6 +53,7 @@ mod tonic_routes;
 mod traced;
 pub mod unary;
 pub mod watch;
+mod watch_login;
 
 pub use self::call::{ChargedResponse, InternalCall, RequestContext};
 pub use self::failover::CLIENT_VERSION;

@@ -31,7 +31,7 @@ use super::request_stream::RequestStream;
 use super::response_body::StreamingBody;
 use super::response_stream::{MeteredStream, Responses, StreamItem, stopped_or_unchanging};
 use super::unary::{self, GrpcBody};
-use super::{failover, limited, traced};
+use super::{failover, limited, traced, watch_login};
 use crate::access::{Access, Caller};
 use crate::actors::watch::{Encoded, Outbox, cancel_reason};
 use crate::admission::metered_body::Reserved;
@@ -424,10 +424,13 @@ impl Watch {
                         flow =
                             permission.as_ref().ok().map(|user| flow_of(user, account.as_deref()));
                         account.iter().for_each(|account| account.note_user(user));
+                        watch_login::show(&access, account.as_deref(), credentials);
                         let caller = Caller { credentials, remote, agent: agent.as_deref() };
                         access.note_watch(create, permission.as_ref().err(), caller);
                         match permission {
-                            Ok(user) => watchers.admit(&access, &user, create).map(Some),
+                            Ok(user) => {
+                                watchers.admit(&access, &user, credentials, create).map(Some)
+                            }
                             Err(status) => {
                                 let key = || format!("key:\"{}\"", create.key.escape_ascii());
                                 access.log_if_denied(

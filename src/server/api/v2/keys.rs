@@ -85,7 +85,7 @@ async fn respond(
         Notes::of(&head.extensions).add(|record| record.subject.flag("recursive", true));
     }
     let is_guarded = guard(member) == AuthMode::On;
-    let user = if is_guarded {
+    let login = if is_guarded {
         let write = matches!(call.operation, Operation::Write(_));
         let needs = v2::RequiredPermission { key, write, recursive: call.recursive };
         let permitted = access.permit_v2(head, address_of(&head.extensions), needs).await;
@@ -98,6 +98,7 @@ async fn respond(
     } else {
         None
     };
+    let user = login.as_ref().map(|user| user.name.clone());
     used.labels = used.labels.with_user(user.as_deref());
     let account = head.extensions.get::<Arc<Account>>();
     account.iter().for_each(|account| account.note_user(user.as_deref()));
@@ -117,8 +118,8 @@ async fn respond(
     let handled = MethodCounters::of(&head.method, &operation);
     match operation {
         Operation::Watch { since, is_stream } => {
-            let anonymous = if is_guarded { Reader::Guest } else { Reader::Anyone };
-            let reader = user.clone().map_or(anonymous, Reader::User);
+            let anonymous = if is_guarded { Reader::Guest } else { Reader::Unknown };
+            let reader = login.map_or(anonymous, Reader::User);
             let asked = Watch { path, recursive, stream: is_stream, since };
             match WatchPermit::new(member, client, reader, key, recursive) {
                 Ok(permit) => watch(member, used.labels, asked, permit).await,

@@ -8,7 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use http::StatusCode;
 use quorate_core::limits::{Client, Operation};
-use quorate_core::v2::{Accounts, AuthMode, Code, Error, RequiredPermission};
+use quorate_core::v2::{Accounts, AuthMode, Code, Error, RequiredPermission, User};
 use tokio::time::{Instant, sleep};
 use tonic::Status;
 
@@ -58,16 +58,18 @@ pub async fn take_turn(
 
 /// The identity for which a watch was authorised.
 pub enum Reader {
-    /// Authentication was off.
-    Anyone,
+    /// Authentication was off, so the request's password was not looked at.
+    Unknown,
     Guest,
-    User(String),
+    /// The user as it was then.
+    User(User),
 }
 
 /// Counts a watch as open, and holds what is needed to recheck its permission.
 pub struct WatchPermit {
     holder: Arc<Holder>,
-    reader: Reader,
+    /// `None` if the watch is not checked again.
+    reader: Option<Reader>,
     key: Bytes,
     recursive: bool,
     _ticket: WatchTicket,
@@ -84,32 +86,36 @@ impl WatchPermit {
         let (holder, key) = (Holder::new(client), Bytes::copy_from_slice(key));
         let judged = judged_key(&key, recursive).into();
         let ticket = member.limiter().open_watch(holder.clone(), judged, Arrival::New)?;
-        let reader = if member.limits().recheck_watches { reader } else { Reader::Anyone };
+        let reader = member.limits().recheck_watches.then_some(reader);
         Ok(WatchPermit { holder, reader, key, recursive, _ticket: ticket })
     }
 
-    fn may_read(&self, member: &Member) -> bool {
+    /// Returns `None` if the client has to show its password again, which takes a new request.
+    fn may_read(&self, member: &Member) -> Option<bool> {
         let now = member.published();
         let accounts = Accounts(now.v2.tree());
         let need = RequiredPermission { key: &self.key, write: false, recursive: self.recursive };
         match &self.reader {
-            _ if now.v2.guard() != AuthMode::On => true,
-            Reader::Anyone => true,
-            Reader::Guest => accounts.permit(None, need),
-            Reader::User(name) => {
-                accounts.user(name).is_ok_and(|it| accounts.permit(Some(&it), need))
+            _ if now.v2.guard() != AuthMode::On => Some(true),
+            None => Some(true),
+            Some(Reader::Unknown) => accounts.permit(None, need).then_some(true),
+            Some(Reader::Guest) => Some(accounts.permit(None, need)),
+            Some(Reader::User(was)) => {
+                let user = accounts.user(&was.name).ok().filter(|it| it.password == was.password);
+                Some(accounts.permit(Some(&user?), need))
             }
         }
     }
 
-    /// Waits until the client may receive an event. Returns false if its permission has been
-    /// missing for the entire grace period.
+    /// Waits until the client may receive an event. Returns false if its login has ended, or
+    /// its permission has been missing for the entire grace period.
     pub async fn until_allowed(&self, member: &Member) -> bool {
         let judged = judged_key(&self.key, self.recursive);
         let (client, watch) = (self.holder.client(), Operation::read(&judged, b""));
         let mut denied_since = None;
         loop {
-            if self.may_read(member) {
+            let Some(may_read) = self.may_read(member) else { return false };
+            if may_read {
                 denied_since = None;
                 if !member.limiter().policy().blocks_watch(client, watch) {
                     return true;

@@ -226,6 +226,7 @@ impl Contender {
                 ..Default::default()
             };
             let reply = self.caller.retry(|| self.caller.txn(look.clone())).await?;
+            self.caller.check_login()?;
             let own = first_of(reply.responses.get(1))?;
             // A different create revision means that the key was deleted and created again, so our
             // position is lost.

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use futures_util::{StreamExt, stream};
 use quorate_core::auth::ROOT;
-use quorate_core::auth::access::AccessRequest;
+use quorate_core::auth::access::{AccessRequest, RequiredPermission};
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 use quorate_proto::etcdserverpb::watch_create_request::FilterType;
@@ -24,6 +24,7 @@ use crate::actors::watch::cancel_reason;
 use crate::api::grpc::{InternalCall, RequestContext, Responses, kv, lease, watch};
 use crate::auth::identity::VerifiedUser;
 use crate::runtime::spawn::task;
+use crate::state::proof::Proof;
 use crate::status::{self, Kind};
 
 /// The TTL in seconds of the lease that is granted when the client supplies none. The member does
@@ -83,13 +84,23 @@ impl Caller {
     /// Checks the token, and returns a caller for the same user that no longer needs it. The first
     /// request has to use `self` nevertheless, so that a token of an old auth revision is refused.
     pub async fn verified(&self) -> Result<Caller, Status> {
-        let principal = self.access.principal(self.origin().credentials()).await?;
-        Ok(principal.user().map_or_else(|| self.clone(), |user| self.acting_as(user)))
+        let credentials = self.origin().credentials();
+        let principal = self.access.principal(credentials).await?;
+        let verified = |user| self.acting_as(user, self.access.proof(credentials));
+        Ok(principal.user().map_or_else(|| self.clone(), verified))
     }
 
-    fn acting_as(&self, user: &str) -> Caller {
+    /// Fails if the login of a verified caller has ended. Any other caller shows its credentials
+    /// with each request.
+    pub fn check_login(&self) -> Result<(), Status> {
+        let Some(proof) = self.origin().extensions.get::<Proof>() else { return Ok(()) };
+        self.access.check_proof(proof, &RequiredPermission::Nothing)
+    }
+
+    fn acting_as(&self, user: &str, proof: Proof) -> Caller {
         let (metadata, mut extensions) = (*self.identity).clone();
         extensions.insert(VerifiedUser(user.into()));
+        extensions.insert(proof);
         Caller { access: self.access.clone(), identity: Arc::new((metadata, extensions)) }
     }
 
@@ -318,7 +329,8 @@ impl Caller {
             while let Err(status) = undo(caller.clone()).await {
                 if !caller.may_retry(&status) {
                     if Kind::of(&status) == Some(Kind::Denied) && !is_root {
-                        (caller, is_root) = (caller.acting_as(ROOT), true);
+                        (caller, is_root) =
+                            (caller.acting_as(ROOT, Proof::Name(ROOT.into())), true);
                         continue;
                     }
                     let key = key.escape_ascii();
@@ -381,7 +393,12 @@ impl Changes {
     /// if the watch is rejected or the member stops.
     pub async fn next(&mut self) -> Result<Option<pb::WatchResponse>, Status> {
         loop {
-            let response = self.0.next().await.unwrap_or_else(|| Err(status::stopped()))?;
+            let response = self.0.next().await.unwrap_or_else(|| Err(status::stopped()));
+            // The hub gives the end of a login a code that is meant for watchers.
+            let response = response.map_err(|end| {
+                let login = status::invalid_auth_token();
+                if end.message() == login.message() { login } else { end }
+            })?;
             if response.compact_revision != 0 {
                 return Ok(None);
             }

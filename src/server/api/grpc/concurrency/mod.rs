@@ -14,8 +14,8 @@
 //!
 //! `queue.rs` builds the requests. `local_client.rs` sends them to this member's own services with
 //! the client's credentials, so the usual permissions, quotas and limits apply. As for a watch,
-//! only the first request checks the login. The later ones check the user's permissions, so a call
-//! may wait for longer than its token lasts.
+//! only the first request checks the token. The later ones check the user's permissions and
+//! password, so a call may wait for longer than its token lasts.
 //!
 //! If a call is cancelled, times out or fails, `contender.rs` deletes its key in the background,
 //! even if its user may no longer do that.
