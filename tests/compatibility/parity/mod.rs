@@ -13,6 +13,7 @@ mod limits;
 mod markers;
 mod observer;
 mod outcome;
+mod password;
 mod patroni;
 mod program;
 mod regressions;
