@@ -164,7 +164,7 @@ async fn a_v2_watch_ends_at_auth_enable_and_with_its_password() {
         tokio::spawn(driver);
         let response = sender.send_request(asked.unwrap()).await.unwrap();
         assert_eq!(response.status(), 200);
-        async move { response.into_body().collect().await.unwrap().to_bytes() }
+        response.into_body()
     };
     put(old, "/v2/auth/users/root", r#"{"user":"root","password":"r"}"#).await;
     put(old, "/v2/auth/roles/guest", r#"{"role":"guest"}"#).await;
@@ -174,6 +174,9 @@ async fn a_v2_watch_ends_at_auth_enable_and_with_its_password() {
     put(old, "/v2/auth/users/root", r#"{"user":"root","password":"s"}"#).await;
     let rightful = watch(new).await;
     put(new, "/v2/keys/k?value=secret", "").await;
-    assert_eq!([anonymous.await, with_old_password.await], ["", ""]);
-    assert!(String::from_utf8_lossy(&rightful.await).contains("secret"));
+    for ended in [anonymous, with_old_password] {
+        assert_eq!(ended.collect().await.unwrap().to_bytes(), "");
+    }
+    let event = rightful.collect().await.unwrap().to_bytes();
+    assert!(String::from_utf8_lossy(&event).contains("secret"));
 }
