@@ -31,7 +31,8 @@ const PROGRAMS: [Program; 6] =
 
 fn cells(programs: &[Program]) -> Vec<Cell> {
     let cell = |program: &Program| {
-        let knows = if *program == Etcd3gw { Knows::One } else { Knows::All };
+        // etcd can refuse Go's watch at another member than that of its login.
+        let knows = if matches!(program, Etcd3gw | GoLogin) { Knows::One } else { Knows::All };
         Cell { fault: Fault::LinksReset, program: *program, knows, demand: None }
     };
     programs.iter().map(cell).filter(Cell::prepare).collect()
