@@ -102,8 +102,12 @@ impl Api {
         check_form(&head)?;
         let token = head.headers.get(AUTHORIZATION).and_then(bearer);
         let (mut visitor, owner) = self.tokens.visitor(&*self.host, &head, token)?;
-        let is_login =
-            matches!(route, "login" | "logout") || (route == "session" && owner == Owner::Nobody);
+        // This calls no cluster, and must not wait behind logins that do.
+        if route == "logout" {
+            self.tokens.log_out(&visitor, &owner);
+            return Ok(json::response(StatusCode::OK, &serde_json::json!({})));
+        }
+        let is_login = route == "login" || (route == "session" && owner == Owner::Nobody);
         let (_place, body) = if is_login {
             let body = read(body, LOGIN_BODY_MAX).await?;
             (place(&self.logins, &Owner::Nobody).await?, body)
@@ -118,10 +122,6 @@ impl Api {
         let reply = match route {
             "login" => run(&body, |request| {
                 session::login(&self.tokens, self.host.login_client(&head), request)
-            }),
-            "logout" => run(&body, async |json::Empty {}| {
-                self.tokens.log_out(&visitor, &plans.owner);
-                Ok(serde_json::json!({}))
             }),
             _ => dispatch(local.unwrap_or(route), &plans, &visitor, &body),
         };

@@ -333,8 +333,8 @@ pub async fn apply(
     Ok(reported(&plan, outcome, rest))
 }
 
-/// Counts the conflicts that are as the plan wants them as written. A kept plan can be applied again
-/// after an attempt whose answer was lost, and the writes of that attempt then fail the guards.
+/// Counts the conflicts that are as the plan wants them as written. A kept plan can be applied
+/// again after an attempt whose answer was lost, and its writes then fail the guards.
 async fn credit_earlier_attempts(visitor: &Visitor, plan: &Plan, outcome: &mut Outcome) {
     let as_planned = |key: Bytes| async move {
         let check = async {

@@ -116,7 +116,7 @@ fn parts<'a>(folder: &'a Directory, largest: &'a [KeyInfo], max: usize) -> Vec<P
 }
 
 /// Returns the groups, and the folders that were divided into them. A folder stays whole unless its
-/// largest parts have most of its bytes: one of many small parts would else vanish from the ranking.
+/// largest parts have most of its bytes, or one with many small parts would not be ranked.
 fn by_prefix(usage: &Usage) -> [Vec<Group>; 2] {
     let (mut groups, mut divided) = (Vec::new(), Vec::new());
     let mut open = VecDeque::from(parts(&usage.total, &usage.largest, GROUPS_MAX));

@@ -76,7 +76,9 @@ impl Tokens {
         let is_signed = BASE64_URL_SAFE_NO_PAD.decode(signature).is_ok_and(|signature| {
             hmac::verify(&self.key, signed(name, token).as_bytes(), &signature).is_ok()
         });
-        let token = HeaderValue::from_str(token).ok().filter(|token| !token.is_empty());
+        // The cluster would strip a second `Bearer `, behind which a logout is not found.
+        let is_plain = !token.is_empty() && !token.contains(char::is_whitespace);
+        let token = HeaderValue::from_str(token).ok().filter(|_| is_plain);
         let token = token.ok_or_else(|| {
             Error::known(ServerError::InvalidAuthToken, Code::Login, "invalid auth token")
         })?;

@@ -40,7 +40,9 @@ async fn a_logout_ends_the_calls_and_watches_of_its_token_and_of_no_other() {
         assert_eq!(end_of(&mut socket).await, "login");
         let mut bare = alice.clone();
         bare.token = alice.token.as_ref().unwrap().split(':').nth(1).map(str::to_owned);
-        for ended in [&alice, &bare] {
+        let mut wrapped = bare.clone();
+        wrapped.token = bare.token.as_ref().map(|token| format!("Bearer {token}"));
+        for ended in [&alice, &bare, &wrapped] {
             let put = json!({ "key": b64("/a/new"), "value": "", "modRevision": 0 });
             assert_eq!(ended.refused("put", put).await, "401 login");
             let watch = ended.socket().await.unwrap().watch(1, "/a/", 0).await;

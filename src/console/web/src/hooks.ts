@@ -36,8 +36,16 @@ export function useRefresh(loaded: Loaded<unknown>, milliseconds: number, wanted
   useEffect(() => {
     if (!wanted) return;
     if (loaded.error ? loaded.error.code !== "unavailable" : !loaded.data) return;
-    const timer = setTimeout(loaded.reload, milliseconds);
-    return () => clearTimeout(timer);
+    // A hidden tab makes no call, which would keep its token from expiring.
+    const reload = (): void => {
+      if (document.hidden) document.addEventListener("visibilitychange", reload, { once: true });
+      else loaded.reload();
+    };
+    const timer = setTimeout(reload, milliseconds);
+    return () => {
+      clearTimeout(timer);
+      document.removeEventListener("visibilitychange", reload);
+    };
   }, [loaded.data, loaded.error, wanted]);
 }
 

@@ -62,6 +62,27 @@ export function editing(check: Check): void {
   });
 
   check(
+    "typing goes on after a new key was saved",
+    async ({ tab, cluster }) => {
+      await cluster.put("/typed/other", "");
+      await tab.go("keys", { prefix: "/typed/" });
+      await tab.button("Edit").click();
+      await tab.link("New key").click();
+      await tab.page.getByLabel("New key").fill("/typed/on");
+      await tab.type("a");
+      for (const more of ["b", "c"]) {
+        await tab.page.keyboard.press("Control+s");
+        await tab.sees("Saved at revision");
+        await tab.page.keyboard.type(more);
+      }
+      await tab.button("Save").click();
+      await tab.sees(/^Editing the/);
+      assert.equal(await cluster.get("/typed/on"), "abc");
+    },
+    { once: true },
+  );
+
+  check(
     "typing goes on after a save, in the form in which it began",
     async ({ tab, cluster }) => {
       const cases = [

@@ -6,6 +6,7 @@ import { call, Failure } from "../../client";
 import { Editor } from "../../components/Code";
 import { Key } from "../../components/parts";
 import { ErrorNotice, Notice } from "../../components/states";
+import { count } from "../../format";
 import { useAction } from "../../hooks";
 import { guardUnsaved } from "../../login";
 import { navigate } from "../../router";
@@ -66,9 +67,12 @@ function spelled(name: string, folder: string): string {
 export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => void }): JSX.Element {
   const action = useAction();
   const folder = printable(prefix);
-  const typed = (): Typed => unsaved.value.get(prefix) ?? { name: folder, text: "" };
+  /** The last write of this form, which stays open after Ctrl+S so that typing can go on. */
+  const [saved, setSaved] = useState<(Typed & { revision: number }) | null>(null);
+  const typed = (): Typed => unsaved.value.get(prefix) ?? saved ?? { name: folder, text: "" };
   const change = (part: Partial<Typed>): void => setUnsaved(prefix, { ...typed(), ...part });
   const { name, text } = typed();
+  const revision = saved?.name === name ? saved.revision : 0;
   const [questioned, setQuestioned] = useState<string | null>(null);
   /** The key that did not exist before an attempt of this form. */
   const absent = useRef<Binary | null>(null);
@@ -87,10 +91,13 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
         throw new Failure({ code: "changed", message: "the key exists already", hint: null });
       }
       absent.current = key;
-      await write(toBase64(key), toBase64(fromText(text)), 0);
-      setUnsaved(prefix, null);
+      const written = await write(toBase64(key), toBase64(fromText(text)), revision);
+      const now = unsaved.value.get(prefix);
+      const isSaved = !now || (now.name === name && now.text === text);
+      setSaved({ name, text, revision: written });
+      if (isSaved) setUnsaved(prefix, null);
       onWrite();
-      navigate("keys", { key });
+      if (event && isSaved) navigate("keys", { key });
     });
   };
   return (
@@ -112,7 +119,7 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
           Discard
         </a>
         <button type="submit" class="button primary" aria-busy={action.busy}>
-          Create
+          {revision ? "Save" : "Create"}
         </button>
       </form>
       {questioned === name && (
@@ -121,13 +128,18 @@ export function NewKey({ prefix, onWrite }: { prefix: Binary; onWrite: () => voi
         </Notice>
       )}
       {action.error?.code === "changed" ? (
-        <Notice tone="critical" title="Not created: this key exists already" />
+        <Notice
+          tone="critical"
+          title={revision ? "Not saved: this key has changed" : "Not created: this key exists already"}
+        />
       ) : action.error?.uncertain && absent.current === parsePrintable(name) ? (
-        <Uncertain done="created" cause={action.error} />
+        <Uncertain done={revision ? "saved" : "created"} cause={action.error} />
       ) : (
         action.error && <ErrorNotice error={action.error} />
       )}
-      <div class="value-bar muted small">Value</div>
+      <div class="value-bar muted small" role="status">
+        {revision && !unsaved.value.has(prefix) ? `Saved at revision ${count(revision)}` : "Value"}
+      </div>
       <Editor value={{ language: "text", text }} onChange={(to) => change({ text: to })} onSave={create} />
     </>
   );
