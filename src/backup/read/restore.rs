@@ -73,7 +73,7 @@ impl Backup {
         bump: Bump,
         job: &Job<'_>,
     ) -> Result<Restoration, BackupError> {
-        self.past(history, moment, job)?.replica.renew(bump)
+        self.past(history, moment, job)?.replica.renew(bump, true)
     }
 
     /// Returns the engine of the member that took the snapshot for `moment`, or the default engine
@@ -125,7 +125,8 @@ impl Backup {
         }
         let new_engine = || empty_engine(plan.engine, &plan.options, &work);
         let mut replica = self.replay(history, moment, &new_engine, job)?;
-        let done = replica.renew(renewal.bump)?;
+        // An older release, which keeps the auth revision, may restore the other members.
+        let done = replica.renew(renewal.bump, plan.members.len() == 1)?;
         let Replayer { engine, machine, .. } = replica.state;
         let v2 = machine.v2.shown().has_begun().then(|| {
             let (mut v2, mut members) = (machine.v2, Membership::new(ClusterId(0), MemberId(0), 0));
@@ -164,7 +165,7 @@ impl Backup {
         let file = tempfile::NamedTempFile::new_in(dir_of(path));
         let file = file.map_err(FileError::at("create", path))?;
         let mut past = self.past(history, moment, job)?;
-        let done = past.replica.renew(bump)?;
+        let done = past.replica.renew(bump, true)?;
         let engine = &past.replica.state.engine;
         job.progress.step("writing", engine.engine.size_in_use().unwrap_or_default());
         let mut out = DigestWriter::new(BufWriter::with_capacity(1 << 20, Watched(&file, job)));
@@ -182,7 +183,7 @@ impl Backup {
 
 impl Replica {
     /// Clears the state that applied only to the old cluster, and raises the revision.
-    fn renew(&mut self, bump: Bump) -> Result<Restoration, BackupError> {
+    fn renew(&mut self, bump: Bump, with_auth: bool) -> Result<Restoration, BackupError> {
         let (machine, mut batch) = (&mut self.state.machine, Batch::default());
         // Leases restart with their full TTL, because their holders need time to find the new
         // cluster.
@@ -204,7 +205,8 @@ impl Replica {
             Bump::To(safe) => safe.saturating_sub(revision).max(0) as u64,
         };
         raise_revision(&mut batch, revision, bump)?;
-        let raised = raise_auth_revision(&mut batch, &*self.state.engine.view()?, bump);
+        let auth_bump = if with_auth { bump } else { 0 };
+        let raised = raise_auth_revision(&mut batch, &*self.state.engine.view()?, auth_bump);
         raised.map_err(|error| self.state.engine.failed(error))?;
         let committed = self.state.engine.engine.commit(&batch, Durability::Buffered);
         committed.map_err(|error| self.state.engine.failed(error))?;

@@ -185,7 +185,17 @@ impl Access {
         place: AuthorizeAt<'_>,
     ) -> Result<Principal, Status> {
         let member = &self.member;
-        if self.may_miss_users(member.published().auth.enabled()) {
+        let may_skip = matches!(
+            place,
+            AuthorizeAt::LocalChange(_)
+                | AuthorizeAt::Change(
+                    AccessRequest::MemberAdd
+                        | AccessRequest::MemberRemove
+                        | AccessRequest::MemberUpdate
+                        | AccessRequest::MemberPromote
+                )
+        );
+        if !may_skip || self.may_miss_users(member.published().auth.enabled()) {
             if !matches!(place, AuthorizeAt::LocalChange(_)) {
                 member.read_index().await?;
             } else if member.leader().is_some() {
@@ -200,8 +210,9 @@ impl Access {
         Ok(principal)
     }
 
-    /// Whether a change has to wait for a read index. While authentication is off, only a follower
-    /// does, which may have missed that it is on. The others give etcd's errors without a quorum.
+    /// Whether a change of members, or of this member, has to wait for a read index. While
+    /// authentication is off, only a follower does, so that the others give etcd's errors without a
+    /// quorum. `Member::change_conf` has the wait of a member without a leader.
     fn may_miss_users(&self, is_enabled: bool) -> bool {
         is_enabled || self.member.leader().is_some() && !self.member.is_leading()
     }
@@ -263,7 +274,9 @@ impl Access {
     /// authentication is off too, because it counts as soon as that is on.
     pub fn proof(&self, credentials: Credentials<&str>) -> Proof {
         let Some(token) = credentials.token() else {
-            return credentials.name().map_or(Proof::None, |name| Proof::Name(name.into()));
+            let is_enabled = self.member.published().auth.enabled();
+            let proof = if is_enabled { Proof::Name } else { Proof::EarlyName };
+            return credentials.name().map_or(Proof::None, |name| proof(name.into()));
         };
         let now = self.member.published();
         let bearer = now.auth.enabled().then(|| self.bearer(token, &now)).flatten();

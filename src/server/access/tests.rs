@@ -534,6 +534,17 @@ fn each_kind_of_change_is_judged_after_its_read_index() {
             assert_eq!(judged(pb::MemberRemoveRequest::default(), is_enabled).await, refusal);
             assert_eq!(judged(pb::DefragmentRequest::default(), is_enabled).await, refusal);
         }
+
+        // A member without a leader, whose proposals would wait for one.
+        let enable = |auth: &mut AuthStore| auth.enable(&mut Batch::default()).unwrap();
+        let (guarded, compact) = (guarded_within(false, launcher::TIMEOUT), Default::default());
+        assert_eq!(guarded.access.member.leader(), None);
+        let call = as_user::<pb::CompactionRequest>(&guarded.access, "", &compact);
+        assert_eq!(behind(&guarded, call, enable).await, EMPTY);
+        let guarded = guarded_within(false, launcher::TIMEOUT);
+        let update = guarded.access.member.update_member(MemberId(2), vec!["http://m:1".into()]);
+        let refusal = Status::from(behind(&guarded, update, enable).await.unwrap_err());
+        assert_eq!(refusal.message(), status::user_empty().message());
     });
 }
 

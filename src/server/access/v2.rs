@@ -55,7 +55,8 @@ impl Access {
         address: Option<IpAddr>,
     ) -> Result<bool, Status> {
         let is_enabled = Accounts(self.member.published().v2.tree()).are_enabled();
-        if request.method != http::Method::GET && self.may_miss_users(is_enabled) {
+        let may_skip = request.uri.path().starts_with("/v2/members");
+        if request.method != http::Method::GET && (!may_skip || self.may_miss_users(is_enabled)) {
             self.member.read_index().await?;
         }
         let now = self.member.now();

@@ -204,7 +204,7 @@ impl Member {
         }
     }
 
-    async fn ask_read_index(&self) -> Result<(), RequestError> {
+    pub(super) async fn ask_read_index(&self) -> Result<(), RequestError> {
         let (reply, known) = oneshot::channel();
         self.transports.send(Read(reply));
         self.unless(|| !self.is_serving(), known).await?.unwrap_or(Err(RequestError::Stopped))

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use quorate_config::Url;
 use quorate_config::duration::GoDuration;
 use quorate_core::apply::ApplyError;
+use quorate_core::auth::AuthError;
 use quorate_core::cluster::cluster_version::is_older;
 use quorate_core::cluster::membership::{
     ChangeContext, MemberRecord, Membership, MembershipError, member_id,
@@ -357,6 +358,13 @@ impl Member {
     ) -> Result<(), RequestError> {
         allowed()?;
         self.check_serving()?;
+        // The change would wait for a leader, which may have enabled authentication meanwhile.
+        if self.leader().is_none() && !self.published().auth.enabled() {
+            self.ask_read_index().await?;
+            if self.published().auth.enabled() {
+                return Err(RequestError::Apply(AuthError::UserEmpty.into()));
+            }
+        }
         super::refusal::mark_executed();
         change.id = self.shared.next_id();
         let (kind, node) = (change.r#type(), MemberId(change.node_id));

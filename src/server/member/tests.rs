@@ -246,6 +246,7 @@ fn a_second_voter_is_not_proposed_before_the_cluster_has_a_version() {
         // Raft's mailbox is dropped here, so any proposal fails with `Stopped`.
         let mut member = silent(Duration::from_secs(7)).member;
         Arc::get_mut(&mut member).unwrap().limits.strict_reconfig = false;
+        member.shared.raft.leader.store(1, Ordering::Release);
         let add = || member.add_member(vec!["http://b:2380".to_owned()], false);
         assert!(matches!(add().await, Err(ChangeError::Request(RequestError::TimedOut))));
         let mut decided = PublishedState::clone(&member.now());

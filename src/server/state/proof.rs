@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
-use quorate_core::auth::AuthStore;
+use quorate_core::auth::{AuthError, AuthStore};
 
 /// How a caller has proved who it is.
 #[derive(Clone, Debug)]
@@ -17,6 +17,9 @@ pub enum Proof {
     None,
     /// By the name in a certificate. A revoked certificate closes its connection instead.
     Name(Arc<str>),
+    /// The same while authentication was off. If the name is no user's, the client may have a
+    /// password, which it has not needed so far.
+    EarlyName(Arc<str>),
     /// By a token, while the user's password had this hash.
     Password {
         user: Arc<str>,
@@ -34,7 +37,7 @@ impl Proof {
     pub fn user(&self) -> &str {
         match self {
             Proof::None => "",
-            Proof::Name(user) | Proof::Password { user, .. } => user,
+            Proof::Name(user) | Proof::EarlyName(user) | Proof::Password { user, .. } => user,
         }
     }
 
@@ -44,6 +47,7 @@ impl Proof {
             _ if !auth.enabled() => true,
             Proof::None => false,
             Proof::Name(_) => true,
+            Proof::EarlyName(user) => auth.password_of(user) != Err(AuthError::AuthFailed),
             Proof::Password { user, hash } => auth.password_of(user).ok() == hash.as_ref(),
         }
     }

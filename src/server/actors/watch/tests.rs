@@ -156,6 +156,17 @@ impl Rig {
 }
 
 #[test]
+fn a_name_from_before_auth_enable_holds_only_if_it_is_a_users() {
+    System::new().block_on(async {
+        let mut rig = Rig::new(HubOptions::default());
+        rig.add_reader().await;
+        let auth = &rig.bench.shared.published.load().auth;
+        let holds = ["app", "host-7"].map(|name| Proof::EarlyName(name.into()).holds(auth));
+        assert_eq!(holds, [true, false]);
+    });
+}
+
+#[test]
 fn a_watcher_without_its_right_keeps_its_history_and_is_cancelled_after_the_grace_period() {
     System::new().block_on(async {
         tokio::time::pause();
