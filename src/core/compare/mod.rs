@@ -161,7 +161,8 @@ impl Report {
     /// members that have ever run, and `serving` those of them that have answered without a doubt.
     ///
     /// Clients have seen the data of a member that serves, so members in doubt never outvote it.
-    /// They settle the matter among themselves only once every peer has shown its own doubt.
+    /// Nor is a majority of guesses evidence, since members guess alike. If all are in doubt, they
+    /// serve only if all have the same data.
     pub fn standing(&self, peers: &[MemberId], serving: &[MemberId]) -> Standing {
         let is_equal = |id: &MemberId| self.compared.as_ref()?.get(id).copied();
         let outvotes = |id: &MemberId| is_equal(id).is_some() && !self.outvoted.contains_key(id);
@@ -169,9 +170,7 @@ impl Report {
             Standing::Serves
         } else if self.outvoted.contains_key(&self.local) && serving.iter().any(outvotes) {
             Standing::IsOutvoted
-        } else if !serving.is_empty() || peers.iter().any(|id| is_equal(id).is_none()) {
-            Standing::Waits
-        } else if self.unconfirmed.is_empty() || peers.iter().all(|id| is_equal(id) == Some(true)) {
+        } else if serving.is_empty() && peers.iter().all(|id| is_equal(id) == Some(true)) {
             Standing::Serves
         } else {
             Standing::Waits

@@ -168,8 +168,10 @@ fn warn(index: u64, needs_write: bool) {
             "start the members that are down, and remove those that need a snapshot or a repair"
         }
     };
-    let remedy =
-        format!("{first}; if this line then recurs, replace this member with an empty one");
+    let remedy = format!(
+        "{first}; if this line then recurs, replace this member with an empty one, unless it was \
+         the last to run etcd"
+    );
     tracing::error!(index, remedy, "this member serves no keys, because it may differ from etcd");
 }
 

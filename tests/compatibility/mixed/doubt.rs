@@ -43,7 +43,9 @@ async fn as_root(mixed: &Mixed, line: &str) {
     let (ports, line) = (mixed.cluster.client_ports(), format!("--user=root:{PASSWORD} {line}"));
     wait_for(&line, async || {
         let output = ctl(&ports[..1], &line, "");
-        output.status.success().then_some(()).ok_or(format!("{output:?}"))
+        let errors = String::from_utf8_lossy(&output.stderr);
+        let is_repeated = errors.contains("member not found") || errors.contains("already exists");
+        (output.status.success() || is_repeated).then_some(()).ok_or(format!("{output:?}"))
     })
     .await;
 }
@@ -62,38 +64,56 @@ async fn remove(mixed: &mut Mixed, node: usize) {
     let list: pb::MemberListResponse = root.send(&Request::of(list, &())).await.unwrap();
     let name = &mixed.cluster.members[node].name;
     let id = list.members.iter().find(|member| member.name == *name).unwrap().id;
-    mixed.cluster.terminate(node).await;
-    mixed.wait_serving(ETCD).await;
     as_root(mixed, &format!("member remove {id:x}")).await;
+    mixed.cluster.kill(node);
+}
+
+/// Leaves the last etcd beside two members that have guessed wrong, and swaps it. Unless it
+/// `has_written` since, its index is behind the entry, so that it has to guess too.
+async fn wrong_majority(has_written: bool) {
+    let Some(mut mixed) = Mixed::start("3.4", 2).await else { return };
+    let second = add(&mut mixed).await;
+    mislead(&mut mixed).await;
+    remove(&mut mixed, 1).await;
+    mixed.wait_serving(ETCD).await;
+    let root = mixed.caller(ETCD, Some("root")).await;
+    if has_written {
+        root.send::<()>(&requests::put("later")).await.unwrap();
+    }
+    let wanted = Mixed::keys(&root).await.unwrap();
+    mixed.cluster.terminate(ETCD).await;
+    mixed.cluster.members[ETCD].binary = None;
+    mixed.cluster.run_until(ETCD, "ready to serve client requests").await;
+    // After a restart, the next warning follows a comparison with the swapped member.
+    for node in [2, second] {
+        mixed.cluster.terminate(node).await;
+        mixed.cluster.run_until(node, "this member serves no keys").await;
+    }
+
+    // As the log advises.
+    remove(&mut mixed, second).await;
+    if has_written {
+        // With the empty member, a majority outvotes the other guess.
+        add(&mut mixed).await;
+    } else {
+        remove(&mut mixed, 2).await;
+    }
+    for node in mixed.cluster.running() {
+        mixed.wait_serving(node).await;
+        assert_eq!(Mixed::keys(&mixed.caller(node, Some("root")).await).await.unwrap(), wanted);
+    }
 }
 
 #[test]
 fn members_that_have_guessed_wrong_do_not_outvote_the_last_etcd() {
     needs::require!(Slow);
-    rig::run(async {
-        let Some(mut mixed) = Mixed::start("3.4", 2).await else { return };
-        let second = add(&mut mixed).await;
-        mislead(&mut mixed).await;
-        remove(&mut mixed, 1).await;
-        mixed.cluster.terminate(ETCD).await;
-        mixed.cluster.members[ETCD].binary = None;
-        mixed.cluster.run(ETCD);
-        mixed.wait_serving(ETCD).await;
-        // After a restart, the next warning follows a comparison with the swapped member.
-        for node in [2, second] {
-            mixed.cluster.terminate(node).await;
-            let logged = mixed.cluster.members[node].log_text().len();
-            mixed.cluster.run(node);
-            mixed.cluster.wait_logged(node, logged, "this member serves no keys").await;
-            mixed.assert_no_other_answer().await;
-        }
+    rig::run(wrong_majority(true));
+}
 
-        // As the log advises. With the empty member, a majority outvotes the other guess.
-        remove(&mut mixed, second).await;
-        add(&mut mixed).await;
-        mixed.wait_serving(2).await;
-        mixed.assert_no_other_answer().await;
-    });
+#[test]
+fn members_that_have_guessed_wrong_do_not_outvote_its_guess_either() {
+    needs::require!(Slow);
+    rig::run(wrong_majority(false));
 }
 
 #[test]

@@ -133,6 +133,8 @@ impl Mixed {
         for node in [1, 2] {
             self.wait_serving(node).await;
             let member = self.caller(node, Some("root")).await;
+            // An etcd refuses a token whose login it has yet to apply.
+            self.wait_serving(node).await;
             let written = member.send::<pb::PutResponse>(&requests::put("through Quorate")).await;
             let keys = Self::keys(&root).await.unwrap();
             assert!(written.is_ok(), "{written:?} after\n{story}");
