@@ -104,6 +104,7 @@ macro_rules! suite {
         $crate::suite!(@slow $open, shrink_comes_close_to_a_copy $(#[$skip])?);
         $crate::suite!(@slow $open, commits_go_on_during_a_shrink $(#[$skip])?);
         $crate::suite!(@slow $open, shrink_waits_for_a_view_and_can_be_cancelled $(#[$skip])?);
+        $crate::suite!(@case $open, reclaim_erases_a_small_deleted_value $(#[$skip])?);
         $crate::suite!(@case $open, shrink_erases_if_it_says_so $(#[$skip])?);
 
         $crate::suite!(@crash $open, $(#[$skip])?);

@@ -44,8 +44,8 @@ const FILL_ID: u64 = 0;
 /// have twice this size.
 const FILL_BYTES: u64 = 4 << 20;
 
-/// The smallest prefix, in bytes, that is worth filling.
-pub(crate) const FILL_BYTES_MIN: u64 = 64 << 10;
+/// The size of the smallest filler batch. A shorter prefix has no value.
+pub(crate) const FILL_BYTES_MIN: u64 = START_LEN + ITEM_LEN + 8 + 1 + END_LEN;
 
 /// Returns the IDs and paths of the journals in `dir`, oldest first.
 pub(crate) fn list(dir: &Path) -> Result<Vec<(u64, PathBuf)>, EngineError> {
@@ -267,20 +267,18 @@ pub(crate) fn cut(path: &Path, end: u64) -> Result<(), EngineError> {
 
 /// Overwrites `[0, end)` of a journal with batches that have no effect and occupy hardly any space.
 /// A missing file is no error.
-///
-/// Returns whether the file system supports this; if not, the file is unchanged.
-pub(crate) fn fill(dir: &Path, fill: Fill) -> Result<bool, EngineError> {
+pub(crate) fn fill(dir: &Path, fill: Fill) -> Result<(), EngineError> {
     let path = at(dir, fill.journal);
     let file = match File::options().read(true).write(true).open(&path) {
         Ok(file) => file,
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(true),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         Err(error) => return Err(failed("open", &path, error)),
     };
     let result = fill_file(&file, fill);
     result.map_err(|error| failed("give back the beginning of", &path, error))
 }
 
-fn fill_file(file: &File, fill: Fill) -> io::Result<bool> {
+fn fill_file(file: &File, fill: Fill) -> io::Result<()> {
     if file.metadata()?.len() < fill.end {
         return Err(io::Error::new(io::ErrorKind::InvalidData, "it is shorter than it was"));
     }
@@ -314,21 +312,15 @@ fn fill_file(file: &File, fill: Fill) -> io::Result<bool> {
         tail.extend_from_slice(&sum.digest().to_le_bytes());
         tail.extend_from_slice(TRAILER);
         let hole = from + head.len() as u64;
-        match punch(file, hole, value_len) {
-            Err(error) if from == 0 && error.kind() == io::ErrorKind::Unsupported => {
-                return Ok(false);
-            }
-            result => result?,
-        }
+        punch(file, hole, value_len)?;
         file.write_all_at(&head, from)?;
         file.write_all_at(&tail, hole + value_len)?;
         from += len;
     }
-    file.sync_data()?;
-    Ok(true)
+    file.sync_data()
 }
 
-/// Turns a part of a file into zeros that occupy no space.
+/// Turns a part of a file into zeros, which occupy no space if the file system has holes.
 fn punch(file: &File, from: u64, len: u64) -> io::Result<()> {
     use nix::errno::Errno;
     use nix::fcntl::{FallocateFlags, fallocate};
@@ -336,7 +328,7 @@ fn punch(file: &File, from: u64, len: u64) -> io::Result<()> {
     let flags = FallocateFlags::FALLOC_FL_PUNCH_HOLE | FallocateFlags::FALLOC_FL_KEEP_SIZE;
     let offset = |n: u64| i64::try_from(n).map_err(io::Error::other);
     match fallocate(file, flags, offset(from)?, offset(len)?) {
-        Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => Err(io::ErrorKind::Unsupported.into()),
+        Err(Errno::EOPNOTSUPP | Errno::ENOSYS) => file.write_all_at(&vec![0; len as usize], from),
         result => result.map_err(io::Error::from),
     }
 }

@@ -191,8 +191,7 @@ fn let_go(engine: &Fjall) -> Result<(), EngineError> {
     Ok(())
 }
 
-/// Returns the range written so far in the newest journal, or `None` if it is too short to be worth
-/// freeing.
+/// Returns the range written so far in the newest journal, or `None` if it has no value.
 pub(crate) fn beginning(dir: &Path) -> Result<Option<Fill>, EngineError> {
     let path = dir.join(FJALL);
     let Some((id, journal)) = journal::list(&path)?.pop() else {

@@ -1,5 +1,7 @@
-//! Tests defragmentation in place. An engine without it passes these cases.
+//! Tests defragmentation in place, and that deleted values are erased. An engine passes the cases
+//! of what it lacks.
 
+use std::io::Read as _;
 use std::sync::Arc;
 
 use engine_shared::reclaim::BETWEEN_SLICES;
@@ -141,8 +143,34 @@ pub fn shrink_waits_for_a_view_and_can_be_cancelled<E: Engine>(open: impl Fn(&Pa
     assert!(all_rows(&*engine.view().unwrap(), Table::Key) == kept, "rows differ");
 }
 
+const SECRET: &[u8] = b"a secret that is deleted";
+
+/// Whether a file at or below `path` has the [`SECRET`]. Only its first 8 MiB count, since a journal
+/// may be preallocated.
+fn has_secret(path: &Path) -> bool {
+    if let Ok(entries) = fs::read_dir(path) {
+        return entries.flatten().any(|entry| has_secret(&entry.path()));
+    }
+    let mut bytes = Vec::new();
+    fs::File::open(path).and_then(|file| file.take(8 << 20).read_to_end(&mut bytes)).ok();
+    bytes.windows(SECRET.len()).any(|bytes| bytes == SECRET)
+}
+
+pub fn reclaim_erases_a_small_deleted_value<E: Engine>(open: impl Fn(&Path) -> E) {
+    let dir = temp_dir();
+    let engine = open(dir.path());
+    if engine.about().reclaim == engine_api::Reclaim::Never {
+        return;
+    }
+    let key = || revision_key(1, 0);
+    commit(&engine, Durability::Durable, |batch| batch.put(Table::Key, key(), SECRET));
+    assert!(has_secret(dir.path()) || engine.compression().is_some());
+    commit(&engine, Durability::Durable, |batch| batch.delete(Table::Key, key()));
+    engine.reclaim().unwrap();
+    assert!(!has_secret(dir.path()));
+}
+
 pub fn shrink_erases_if_it_says_so<E: Engine>(open: impl Fn(&Path) -> E) {
-    const SECRET: &[u8] = b"a secret that is deleted";
     let dir = temp_dir();
     let engine = open(dir.path());
     if !engine.in_place().is_some_and(|it| it.erases) {
@@ -160,11 +188,7 @@ pub fn shrink_erases_if_it_says_so<E: Engine>(open: impl Fn(&Path) -> E) {
     buffered(&engine, |batch| {
         (0..600).step_by(7).for_each(|n| batch.delete(Table::Key, revision_key(n, 0)));
     });
-    let has_secret = || {
-        let files = fs::read_dir(dir.path()).unwrap().flat_map(|it| fs::read(it.unwrap().path()));
-        files.into_iter().any(|file| file.windows(SECRET.len()).any(|bytes| bytes == SECRET))
-    };
-    assert!(has_secret());
+    assert!(has_secret(dir.path()));
     engine.shrink(false).unwrap();
-    assert!(!has_secret());
+    assert!(!has_secret(dir.path()));
 }

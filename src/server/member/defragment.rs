@@ -34,6 +34,8 @@ const REVOCATION_POLL: Duration = Duration::from_millis(25);
 /// The disk space that is reserved for the steps of a shrink.
 const STEPS_BYTES: u64 = 8 << 20;
 const REVOKED: &str = "defragmentation was cancelled: writes need the disk space";
+const PINNED: &str = "a snapshot that is being sent may keep deleted values in the engine's \
+    files; defragment again when it has ended";
 
 #[derive(Clone, Copy)]
 enum Method {
@@ -139,7 +141,13 @@ async fn begin(member: Arc<Member>, end: watch::Sender<DefragResult>) {
     if member.checkpoint().await.is_err() {
         return;
     }
+    // An engine that rewrites its tables keeps the rows that an open view can see.
+    let is_pinned = member.published().engine.reclaim_room().is_some()
+        && member.shared.disk.exports.load(Ordering::Relaxed) > 0;
     let mut ended = attempt(&member, Method::Copy).await;
+    if is_pinned {
+        ended = ended.and(Err(Status::failed_precondition(PINNED)));
+    }
     let lacks_room = |it: &Status| it.code() == Code::ResourceExhausted || it.message() == REVOKED;
     if ended.as_ref().is_err_and(lacks_room) && member.published().engine.in_place().is_some() {
         ended = attempt(&member, Method::InPlace).await;
