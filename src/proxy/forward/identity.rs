@@ -1,4 +1,4 @@
-//! Keeps members from taking the proxy's certificate, or their own, for the identity of its clients.
+//! Keeps members from taking the proxy's certificate, or their own, for a client's identity.
 //!
 //! The proxy shows a member's kind of certificate, which usually has a Common Name. It cannot
 //! refuse such a certificate as the gRPC proxy does, because etcd's proxy takes it.
@@ -34,8 +34,8 @@ pub(super) fn withhold_v2_name(request: &mut Parts) {
 }
 
 /// Marks a JSON call as one, for the gRPC server behind etcd's gateway. The gateway dials that
-/// server with the member's certificate, whose user the call gets unless it has this mark. etcd sets
-/// the mark only from an `Accept` header in ASCII, which a client can leave out.
+/// server with the member's certificate, whose user the call gets unless it has this mark. etcd
+/// sets the mark only from an `Accept` header in ASCII, which a client can leave out.
 ///
 /// etcd's WebSockets drop all such headers, so the proxy must pass on no upgrade.
 pub(super) fn withhold_members_name(headers: &mut HeaderMap) {

@@ -46,7 +46,8 @@ pub struct Options {
     /// TTL in seconds of the proxy's registration, which expires if the proxy dies
     #[arg(long, value_name = "SECONDS", default_value_t = 0, allow_negative_numbers = true)]
     pub resolver_ttl: i64,
-    /// Prefix to add to all keys, locks and elections of clients. Calls that reach beyond it, such as snapshots, are refused
+    /// Prefix to add to all keys, locks and elections of clients. Calls that reach beyond it, such
+    /// as snapshots, are refused
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     pub namespace: OsString,
     /// Directory for the certificate of --auto-tls

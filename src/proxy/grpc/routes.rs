@@ -92,8 +92,8 @@ pub(super) fn route_in_namespace(path: &str) -> Result<(Route, Handler), Status>
     Ok((route_of(method), handler))
 }
 
-/// Returns the refusal of a method. Its code makes clients of `quoratepb.Inspect` page with `Range`,
-/// as they do against etcd.
+/// Returns the refusal of a method. Its code makes clients of `quoratepb.Inspect` page with
+/// `Range`, as they do against etcd.
 pub(super) fn outside_namespace(method: Method) -> Status {
     let path = method.path();
     let text = format!("{path} reaches beyond the namespace of this proxy: call a member instead");

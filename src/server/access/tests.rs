@@ -234,7 +234,7 @@ fn while_authentication_is_off_nothing_is_looked_at() {
         let guarded = guarded(false);
         let access = &guarded.access;
         for name in ["", "alice", "bad"] {
-            let outcome = as_user(access, name, &pb::CompactionRequest::default()).await;
+            let outcome = as_user(access, name, &pb::SnapshotRequest::default()).await;
             assert_eq!(outcome, "in");
             let outcome = as_user(access, name, &pb::PutRequest::default()).await;
             assert_eq!(outcome, "in");

@@ -191,8 +191,8 @@ async fn serve_connection(
     }
 }
 
-/// The entry point for every request to a proxy. `page` is the decision on a request that is no gRPC
-/// call.
+/// The entry point for every request to a proxy. `page` is the decision on a request that is no
+/// gRPC call.
 async fn handle(
     service: impl Service,
     request: Request<Incoming>,

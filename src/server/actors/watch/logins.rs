@@ -1,4 +1,4 @@
-//! Stops a stream's events when its login ends: by a new password, a deleted user, or `auth enable`.
+//! Stops a stream's events when its login ends by a new password, a deleted user or `auth enable`.
 //!
 //! A stream keeps the token that it began with, and many libraries never open a watch again. So the
 //! watchers are paused, and go on once their connection shows a new login of the same user. A login

@@ -1,5 +1,5 @@
 //! Middleware for every HTTP request on a client port, ahead of the pages and the JSON gateway: the
-//! check of [`Sites`], and path rewriting. gRPC requests bypass it. The peer port has the check too.
+//! check of [`Sites`], and path rewriting. gRPC requests bypass it. The peer port checks too.
 
 use std::sync::Arc;
 use std::time::Duration;
