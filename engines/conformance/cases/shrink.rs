@@ -145,8 +145,8 @@ pub fn shrink_waits_for_a_view_and_can_be_cancelled<E: Engine>(open: impl Fn(&Pa
 
 const SECRET: &[u8] = b"a secret that is deleted";
 
-/// Whether a file at or below `path` has the [`SECRET`]. Only its first 8 MiB count, since a journal
-/// may be preallocated.
+/// Whether a file at or below `path` has the [`SECRET`]. Only its first 8 MiB count, since a
+/// journal may be preallocated.
 fn has_secret(path: &Path) -> bool {
     if let Ok(entries) = fs::read_dir(path) {
         return entries.flatten().any(|entry| has_secret(&entry.path()));
