@@ -30,8 +30,11 @@ impl Member {
             if !rule.is_due(sample) {
                 continue;
             }
-            // A run is repeated only after another compaction, so this one has to be complete.
-            if sample.is_disk_short && self.compacted(sample.compacted).await.is_err() {
+            // A run is repeated only after another compaction, so this one has to be complete. A
+            // new dictionary must not learn from its rows either. No wait may follow the look at
+            // the other members.
+            let waits = sample.is_disk_short || self.published().engine.compression().is_some();
+            if waits && self.compacted(sample.compacted).await.is_err() {
                 return;
             }
             if self.is_quiet() {
@@ -41,7 +44,7 @@ impl Member {
                     "defragmenting, because much of the file is free or the disk is full (--auto-defrag)"
                 );
                 // `defragment` logs a failure. A copy that is refused for lack of room is no run.
-                let failure = self.defragment_after_compaction().await.err();
+                let failure = self.defragment().await.err();
                 // This run is about space alone.
                 let failure = failure.filter(|it| it.message() != defrag::NOT_ERASED);
                 let failure = failure.map(|status| status.code());
