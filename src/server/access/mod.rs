@@ -8,7 +8,7 @@
 //! A method can be served only if its request type declares where it is authorised (`AuthorizeAt`).
 //! The check at apply uses the user name and auth revision in the entry. This check matches etcd's
 //! exactly, because members that decided differently would diverge. It lets root pass with a token
-//! of any age, so [`Access::confirm`] checks each change that root makes before it begins.
+//! of any age, so `Access::confirm` checks each change that root makes before it begins.
 //!
 //! Permissions are merged into intervals when roles change, so the check of a put
 //! allocates nothing. With authentication off, the check is a single branch.

@@ -48,7 +48,7 @@ impl Access {
     }
 
     /// Whether a request may read or change users, roles and members. A change is judged after a
-    /// read index, as in [`Access::confirm`].
+    /// read index, as in `Access::confirm`.
     pub async fn permit_v2_administration(
         &self,
         request: &Parts,

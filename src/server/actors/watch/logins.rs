@@ -24,7 +24,7 @@ pub const REOPEN_AFTER: Duration = Duration::from_secs(5);
 pub enum AfterLogin {
     /// It ends at once, because its connection cannot show a new login of the same client.
     End,
-    /// It ends at a new login, or after [`REOPEN_AFTER`], and its client opens another.
+    /// It ends at a new login, or after `REOPEN_AFTER`, and its client opens another.
     Reopen(Arc<NewLogins>),
     /// It goes on at a new login, or ends after [`GRACE`].
     Resume(Arc<NewLogins>),
