@@ -42,7 +42,7 @@ impl Access {
             key: path(&self.key_file),
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
             insecure_transport: self.insecure_transport,
-            server_name: None,
+            ..Security::default()
         };
         Options { security, credentials: self.user.clone(), dial_timeout, ..Options::default() }
     }

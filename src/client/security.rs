@@ -18,6 +18,8 @@ pub struct Security {
     /// `--cert` and `--key`: the client certificate for mTLS. Set both, or leave both empty.
     pub cert: PathBuf,
     pub key: PathBuf,
+    /// Whether `cert` is refused if it has a common name, also at a renewal.
+    pub is_nameless: bool,
     /// `--insecure-skip-tls-verify`: every server is trusted. An attacker on the network can then
     /// read and change everything.
     pub insecure_skip_tls_verify: bool,
@@ -34,6 +36,7 @@ impl Default for Security {
             cacert: PathBuf::new(),
             cert: PathBuf::new(),
             key: PathBuf::new(),
+            is_nameless: false,
             insecure_skip_tls_verify: false,
             insecure_transport: true,
             server_name: None,
@@ -69,7 +72,8 @@ impl Tls {
             return Err(TlsError::HalfPair { key: key.clone(), cert: cert.clone() });
         }
         let identity = Pair { flag: "--cert", certificate: cert.clone(), key: key.clone() };
-        let client = Client::new(ClientSettings {
+        let new = if security.is_nameless { Client::nameless } else { Client::new };
+        let client = new(ClientSettings {
             identity: has_certificate.then_some(identity),
             trust: match insecure_skip_tls_verify {
                 true => Trust::Everybody,

@@ -279,6 +279,7 @@ impl Globals {
             cacert: file("cacert", self.cacert.as_ref())?,
             cert: file("cert", self.cert.as_ref())?,
             key: file("key", self.key.as_ref())?,
+            is_nameless: false,
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
             insecure_transport: self.insecure_transport,
             // If insecure SRV records are rejected, the servers' certificates have to match the

@@ -131,7 +131,7 @@ impl Sites {
     }
 
     /// Whether `name` means this server, and no other site can have pointed it here.
-    pub fn is_own_name(&self, name: &str) -> bool {
+    fn is_own_name(&self, name: &str) -> bool {
         let name = plain(name);
         let is_known = name == "localhost"
             || name.parse::<IpAddr>().is_ok()

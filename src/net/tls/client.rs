@@ -37,7 +37,7 @@ impl ClientSettings {
     /// Builds a rustls configuration for a library that opens its own connections. The files are
     /// read once and not reloaded.
     pub fn into_config(self) -> Result<ClientConfig, TlsError> {
-        let built = reload::Files::build(&Files::open(self)?);
+        let built = reload::Files::build(&Files::open(self, false)?);
         built.map(Arc::unwrap_or_clone).map_err(TlsError::Library)
     }
 }
@@ -67,9 +67,9 @@ struct Files {
 }
 
 impl Files {
-    fn open(settings: ClientSettings) -> Result<Self, TlsError> {
-        let identity = settings.identity.as_ref();
-        let identity = identity.map(|pair| pair.open()).transpose()?;
+    fn open(settings: ClientSettings, is_nameless: bool) -> Result<Self, TlsError> {
+        let open = if is_nameless { Pair::open_nameless } else { Pair::open };
+        let identity = settings.identity.as_ref().map(open).transpose()?;
         let ca_certs = match &settings.trust {
             Trust::CaCerts(source) if source.is_given() => Some(source.ca_certs()?),
             Trust::CaCerts(_) | Trust::Everybody => None,
@@ -145,7 +145,16 @@ impl reload::Files for Files {
 impl Client {
     /// Loads the files. The system's CAs are loaded at the first handshake.
     pub fn new(settings: ClientSettings) -> Result<Client, TlsError> {
-        let files = Files::open(settings)?;
+        Client::of(Files::open(settings, false)?)
+    }
+
+    /// Like [`Client::new`], for a proxy whose certificate must never get a common name, because
+    /// servers would take that for the user of its clients.
+    pub fn nameless(settings: ClientSettings) -> Result<Client, TlsError> {
+        Client::of(Files::open(settings, true)?)
+    }
+
+    fn of(files: Files) -> Result<Client, TlsError> {
         let reads_system =
             files.ca_certs.is_none() && matches!(files.settings.trust, Trust::CaCerts(_));
         let state = match reads_system {

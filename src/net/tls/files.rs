@@ -91,8 +91,32 @@ impl Pair {
     }
 
     pub(super) fn open(&self) -> Result<WatchedFiles<Identity>, TlsError> {
+        self.open_checked(Ok)
+    }
+
+    /// Like [`Pair::open`], but refuses a certificate with a common name, also at a renewal.
+    pub(super) fn open_nameless(&self) -> Result<WatchedFiles<Identity>, TlsError> {
+        let path = self.certificate.clone();
+        self.open_checked(move |identity| {
+            let Some(name) = super::common_name(&identity.certified.cert[0]) else {
+                return Ok(identity);
+            };
+            tracing::warn!(
+                "common-name" = name,
+                path = %path.display(),
+                "the renewed certificate is not used, because members would take its name for that of \
+                 the proxy's clients. Renew it without a Common Name, or restart the proxy"
+            );
+            Err("the certificate has a Common Name".to_owned())
+        })
+    }
+
+    fn open_checked(
+        &self,
+        check: impl Fn(Identity) -> Result<Identity, String> + Send + Sync + 'static,
+    ) -> Result<WatchedFiles<Identity>, TlsError> {
         let parse = move |files: &[Vec<u8>]| match files {
-            [chain, key] => Identity::parse(chain, key),
+            [chain, key] => Identity::parse(chain, key).and_then(&check),
             _ => Err("a certificate and a key are needed".to_owned()),
         };
         WatchedFiles::open(vec![self.certificate.clone(), self.key.clone()], parse, None)

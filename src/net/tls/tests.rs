@@ -149,3 +149,20 @@ async fn a_dialler_believes_the_cas_of_its_file_or_everybody() {
     assert!(refused.contains("signed by unknown authority"), "{refused}");
     assert_eq!(dial(Trust::Everybody, "elsewhere").await, Ok(()));
 }
+
+#[test]
+fn a_certificate_that_has_to_be_nameless_gains_no_name_by_a_renewal() {
+    use super::files::FileChange;
+    let (dir, ca) = (tempfile::tempdir().unwrap(), Authority::new("the root"));
+    let renew = |leaf| ca.issue(&leaf).write(dir.path(), "proxy");
+    let files = renew(Leaf::nameless());
+    let pair = Pair { flag: "--cert", certificate: files.cert, key: files.key };
+    let mut identity = pair.open_nameless().unwrap();
+    let first = identity.value().certified.cert.clone();
+    renew(Leaf::client("root"));
+    assert!(matches!(identity.look(), FileChange::Bad(why) if why.contains("Common Name")));
+    assert_eq!(identity.value().certified.cert, first);
+    assert!(pair.open_nameless().is_err() && pair.open().is_ok());
+    renew(Leaf::nameless());
+    assert!(matches!(identity.look(), FileChange::Changed));
+}

@@ -8,7 +8,6 @@ use std::path::Path;
 use http::header::AUTHORIZATION;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue};
-use quorate_net::tls::common_name_in;
 
 /// Marks a request as relayed. etcd and Quorate then ignore the name in the certificate for v3
 /// calls, as they do for their own JSON gateway, and a token still counts. The v2 API ignores the
@@ -16,10 +15,6 @@ use quorate_net::tls::common_name_in;
 pub(super) fn withhold_name(headers: &mut HeaderMap) {
     const RELAYED: HeaderName = HeaderName::from_static("grpcgateway-accept");
     headers.insert(RELAYED, HeaderValue::from_static("application/grpc"));
-}
-
-pub(super) fn has_name(cert: &Path) -> bool {
-    common_name_in(cert).is_some()
 }
 
 /// Gives a v2 request without a login one that fails. A member looks at the certificate only if
@@ -44,8 +39,7 @@ pub(super) fn withhold_members_name(headers: &mut HeaderMap) {
 }
 
 /// Tells the operator which clients act as the user that `cert` names.
-pub(super) fn report(cert: &Path, is_lent: bool) {
-    let Some(name) = common_name_in(cert) else { return };
+pub(super) fn report(name: &str, cert: &Path, is_lent: bool) {
     if is_lent {
         tracing::warn!(
             "common-name" = name,

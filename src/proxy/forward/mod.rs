@@ -123,7 +123,6 @@ impl Settings {
             }
             None => self.peer_urls.clone(),
         };
-        identity::report(&self.security.cert, self.lends_certificate);
         let threads = Threads::start()?;
         let files = allow_many_files();
         let proxy = self.proxy(threads.count())?;
@@ -176,7 +175,14 @@ impl Settings {
     /// Builds the proxy, with no endpoints yet.
     fn proxy(&self, threads: usize) -> Result<Proxy, TlsError> {
         let limits = Limits { read: self.read_timeout, write: self.write_timeout };
-        let tls = http1_client::tls(&self.security)?;
+        let name = self.security.common_name();
+        if let Some(name) = &name {
+            identity::report(name, &self.security.cert, self.lends_certificate);
+        }
+        let withholds_name = !self.lends_certificate && !self.security.cert.as_os_str().is_empty();
+        // v2 requests pass unmarked under a certificate without a name, so it must not gain one.
+        let is_nameless = withholds_name && name.is_none();
+        let tls = http1_client::tls(&Security { is_nameless, ..self.security.clone() })?;
         let options = quorate_client::Options {
             security: self.security.clone(),
             dial_timeout: self.dial_timeout,
@@ -191,8 +197,8 @@ impl Settings {
             dialer,
             clients: (0..threads).map(|_| Mutex::default()).collect(),
             is_readonly: self.is_readonly,
-            withholds_name: !self.lends_certificate && !self.security.cert.as_os_str().is_empty(),
-            withholds_v2_name: !self.lends_certificate && identity::has_name(&self.security.cert),
+            withholds_name,
+            withholds_v2_name: withholds_name && !is_nameless,
             failure_wait: self.failure_wait,
             metrics: Metrics::default(),
         })))

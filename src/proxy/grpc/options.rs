@@ -210,16 +210,15 @@ impl MemberTls {
         // HyperShift has such a certificate, and lets nobody add a flag.
         let variable = std::env::var("QUORATE_ALLOW_CERT_COMMON_NAME").unwrap_or_default();
         let is_allowed = self.allow_cert_common_name || parse_bool(&variable) == Some(true);
-        if !is_allowed
-            && !self.cert.as_os_str().is_empty()
-            && let Some(name) = common_name_in(&self.cert)
-        {
+        let is_nameless = !is_allowed && !self.cert.as_os_str().is_empty();
+        if is_nameless && let Some(name) = common_name_in(&self.cert) {
             return Err(OptionsError::CommonName { name, path: self.cert.clone() });
         }
         Ok(Security {
             cacert: self.cacert.clone(),
             cert: self.cert.clone(),
             key: self.key.clone(),
+            is_nameless,
             insecure_skip_tls_verify: self.insecure_skip_tls_verify,
             ..Security::default()
         })

@@ -33,7 +33,8 @@ pub(crate) fn tls(security: &Security) -> Result<Client, TlsError> {
     let identity =
         Pair { flag: "--cert", certificate: security.cert.clone(), key: security.key.clone() };
     let ca_certs = Source { flag: "--cacert", path: security.cacert.clone() };
-    Client::new(ClientSettings {
+    let new = if security.is_nameless { Client::nameless } else { Client::new };
+    new(ClientSettings {
         identity: (!security.cert.as_os_str().is_empty()).then_some(identity),
         trust: match security.insecure_skip_tls_verify {
             true => Trust::Everybody,

@@ -133,7 +133,7 @@ fn settings(discovery: &Discovery) -> v3::Settings {
             key: discovery.key.clone(),
             insecure_skip_tls_verify: discovery.insecure_skip_tls_verify,
             insecure_transport: discovery.insecure_transport,
-            server_name: None,
+            ..Security::default()
         },
         dial_timeout: discovery.dial_timeout,
         call_timeout: Some(discovery.request_timeout),
