@@ -175,12 +175,13 @@ impl Deployment {
 
     /// Swaps all members, and follows the advice of `doctor` after the first. That member restarts
     /// for it in every run, so that the control has the same restarts.
-    pub async fn swap(&mut self, quorate: Option<&Path>) -> Warning {
-        self.swap_member(FIRST, quorate, &[]).await;
+    pub async fn swap(&mut self, quorate: Option<&Path>, flags: &[&str]) -> Warning {
+        self.swap_member(FIRST, quorate, flags).await;
         let warning = self.look_for_refusals().await;
-        let flags: &[&str] = if warning.report.contains(OPEN_LIST) { &[OPEN_LIST] } else { &[] };
+        let advised = warning.report.contains(OPEN_LIST).then_some(OPEN_LIST);
+        let flags = Vec::from_iter(flags.iter().copied().chain(advised));
         for node in 0..3 {
-            self.swap_member(node, quorate, flags).await;
+            self.swap_member(node, quorate, &flags).await;
         }
         if quorate.is_some() {
             let (_, report, _) = self.ctl.run("doctor").await;

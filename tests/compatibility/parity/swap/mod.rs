@@ -17,6 +17,7 @@ use crate::kit::rig;
 use deployment::{Deployment, OPEN_LIST, START, WITH_OLD_TOKEN, Warning};
 use login::Login;
 
+const HOLD: &str = "--hold-cluster-version=true";
 const RELEASES: [&str; 2] = ["3.4", "3.5.18"];
 
 fn cell(program: Program) -> Cell {
@@ -41,9 +42,10 @@ fn lost(outcome: &Outcome) -> String {
 fn problems(cell: &Cell, own: &Outcome, mut control: Outcome, warning: &Warning) -> Vec<String> {
     control.verdicts.retain(|what, _| what != START);
     // Node's library opens a watch again with the token that it has. Chance decides whether another
-    // call has already replaced one that a restarted member has forgotten, on etcd too.
+    // call has already replaced one that a restarted member has forgotten, on etcd too. Chance
+    // also decides whether it hangs before it asks any member.
     if let (Program::Node, Some(Err(loss))) = (cell.program, own.verdicts.get("watch"))
-        && loss.ends_with("invalid auth token")
+        && ["invalid auth token", "has sent no new request"].iter().any(|end| loss.ends_with(end))
     {
         control.verdicts.insert("watch".to_owned(), Err(loss.clone()));
     }
@@ -66,7 +68,10 @@ fn compare(release: &str, etcd: &Path, login: Login, cells: &[Cell]) -> Vec<Stri
         rig::run(async {
             let logs = logs.join(column);
             let mut deployment = Deployment::start((etcd, &[]), 3, login, cells, logs).await;
-            let warning = deployment.swap(quorate).await;
+            // Under the hold of 3.4 that is only the default, a member refuses a new password.
+            let sets_password = release == "3.4" && login == Login::SimpleTokens;
+            let flags: &[&str] = if sets_password { &[HOLD] } else { &[] };
+            let warning = deployment.swap(quorate, flags).await;
             (warning, deployment.outcomes().await)
         })
     };

@@ -5,6 +5,8 @@
 import { Etcd3 } from "etcd3";
 
 const LEASE_SECONDS = 30;
+// The library's longest pause before it opens a watch again is 30 s.
+const RETRY_MS = 35_000;
 
 const [name, endpoints] = process.argv.slice(2);
 const { APP_USER: username, APP_PASSWORD: password } = process.env;
@@ -56,6 +58,13 @@ say(`holds lock ${name}/lock`);
 
 const watcher = await client.watch().key("marker").create();
 watcher.on("error", (error) => say(`lost watch ${error}`));
+/** @type {ReturnType<typeof setTimeout> | undefined} */
+let retry;
+watcher.on("disconnected", () => {
+  clearTimeout(retry);
+  retry = setTimeout(() => say("lost watch the library has sent no new request"), RETRY_MS);
+});
+watcher.on("connecting", () => clearTimeout(retry));
 watcher.on("put", ({ value }) => {
   say(`event ${value}`);
   if (value.toString() === name) {
