@@ -254,6 +254,13 @@ groups:
       summary: "The backup of {{ $labels.instance }} has a gap."
       description: "The backup had to begin again with a snapshot. quorate utl backup list shows the time that cannot be restored."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupgap
+  - alert: QuorateBackupAmbiguous
+    expr: quorate_backup_rival_histories > 0
+    labels: {severity: warning}
+    annotations:
+      summary: "A restore from the backup of {{ $labels.instance }} would ask which history is meant."
+      description: "The backup has other open histories. quorate utl backup list describes them, and prints the commands that close them."
+      runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupambiguous
   - alert: QuorateBackupFails
     expr: increase(quorate_backup_failures_total[5m]) > 0
     for: 30m
@@ -267,7 +274,7 @@ groups:
     labels: {severity: warning}
     annotations:
       summary: "{{ $labels.instance }} has found an object of the backup missing or damaged."
-      description: "A new snapshot protects the newest state. Earlier moments may be lost."
+      description: "The member heals the backup of the newest state. Earlier moments may be lost."
       runbook_url: file:///usr/share/doc/quorate/docs/operations/alerts.md#quoratebackupflawed
   - alert: QuorateBackupUnchecked
     expr: time() - quorate_backup_last_check_timestamp_seconds > 3 * 3600 and quorate_backup_shipping == 1

@@ -43,6 +43,7 @@ tests:
   - {series: 'quorate_audit_requests_refused_total{instance="audit refuses"}', values: '0x50 9x10'}
   - {series: 'quorate_backup_unshipped_age_seconds{instance="store away"}', values: '0x50 30+60x10'}
   - {series: 'quorate_backup_gaps_total{instance="backup gap"}', values: '0x50 1x10'}
+  - {series: 'quorate_backup_rival_histories{instance="drill"}', values: '0x50 1x10'}
   - {series: 'quorate_backup_failures_total{instance="no deletes"}', values: '0+2x60'}
   - {series: 'quorate_backup_flaws_total{instance="lost part"}', values: '0x50 1x10'}
   - {series: 'quorate_backup_last_check_timestamp_seconds{instance="unchecked"}', values: '-20000x60'}
@@ -104,6 +105,7 @@ tests:
     - {labels: '{alertname="QuorateLimitsDiffer"}', value: 1}
     - {labels: '{alertname="QuorateBackupBehind", instance="store away"}', value: 1}
     - {labels: '{alertname="QuorateBackupGap", instance="backup gap"}', value: 1}
+    - {labels: '{alertname="QuorateBackupAmbiguous", instance="drill"}', value: 1}
     - {labels: '{alertname="QuorateBackupFails", instance="no deletes"}', value: 1}
     - {labels: '{alertname="QuorateBackupFlawed", instance="lost part"}', value: 1}
     - {labels: '{alertname="QuorateBackupUnchecked", instance="unchecked"}', value: 1}
@@ -154,6 +156,7 @@ tests:
   - {series: 'quorate_backup_unshipped_age_seconds{instance="well"}', values: '3x99 30 3x1339'}
   - {series: 'quorate_backup_failures_total{instance="well"}', values: '0x99 20x1340'}
   - {series: 'quorate_backup_gaps_total{instance="well"}', values: '0x1440'}
+  - {series: 'quorate_backup_rival_histories{instance="well"}', values: '0x1440'}
   - {series: 'quorate_backup_flaws_total{instance="well"}', values: '0x1440'}
   - {series: 'quorate_backup_shipping{instance="well"}', values: '1x1440'}
   - {series: 'quorate_backup_last_check_timestamp_seconds{instance="well"}', values: '-3600+60x1440'}

@@ -1,30 +1,31 @@
 //! Lists what a backup store holds, from object names and headers. This needs no private key.
 
 use bytes::Bytes;
-use quorate_core::backup::choice::Span;
+use quorate_core::backup::choice::{Description, Span};
 use quorate_core::backup::clock::ClockRecord;
 use quorate_core::backup::layout::{
     CHECKS, CLOCKS, HistoryId, LOG, LogName, MERGED, Name, PARTS, SNAPSHOTS, SnapshotName,
 };
+use quorate_core::backup::succession::End;
 use quorate_core::backup::upkeep::Inventory;
 use quorate_core::backup::{Head, Origin};
 
 use crate::error::{BackupError, BadObject, Flaw};
-use crate::frame::{Content, Frame, Manifest, Segment};
+use crate::frame::{Content, Encoder, Frame, Manifest, Segment};
 use crate::store::{Failure, Store, StoreError, UNREADABLE};
-
-/// Returns the histories in a store, oldest first.
-pub async fn histories(store: &dyn Store) -> Result<Vec<HistoryId>, StoreError> {
-    let folders = store.list("").await?.folders;
-    let mut ids: Vec<HistoryId> = folders.iter().filter_map(|name| name.parse().ok()).collect();
-    ids.sort();
-    Ok(ids)
-}
 
 /// Maps a bad-object error to `None`, for callers that can do without the object.
 pub fn if_sound<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
     match read {
         Err(BackupError::Object(_)) => Ok(None),
+        read => read.map(Some),
+    }
+}
+
+/// Maps a permission error to `None`, because another user's history must not stop this one's work.
+pub fn if_permitted<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
+    match read {
+        Err(BackupError::Store(error)) if error.kind == Failure::Denied => Ok(None),
         read => read.map(Some),
     }
 }
@@ -44,7 +45,9 @@ pub fn segments(
             None => segment.after.index == name.first - 1,
         };
         match frame.content {
-            Content::Segment(it) if follows(&it) && it.head.entry.index > it.after.index => {
+            Content::Segment(it)
+                if follows(&it) && (it.head.entry.index > it.after.index || it.is_seal()) =>
+            {
                 all.push((it, frame));
             }
             _ => return Err(misnamed(&shown)),
@@ -86,6 +89,14 @@ impl Found {
     }
 }
 
+/// The end of a history, and the name and size of the object that has it.
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub struct Tail {
+    pub end: End,
+    /// `None` before the first segment.
+    pub object: Option<(LogName, u64)>,
+}
+
 /// A history in a store.
 #[derive(Clone, Copy)]
 pub struct History<'a> {
@@ -95,11 +106,24 @@ pub struct History<'a> {
 
 /// All methods fail if a store request fails, or if an object that they read is flawed.
 impl History<'_> {
+    /// An object counts as missing only if a listing lacks it too. Some stores deny the read of an
+    /// absent object.
     pub async fn get(self, name: Name) -> Result<Bytes, BackupError> {
         let name = name.of(self.id);
-        match self.store.get(&name).await {
-            Err(error) if error.kind == Failure::Archived => Err(Flaw::Archived.of(&name).into()),
-            found => Ok(found?.ok_or_else(|| Flaw::Missing.of(&name))?),
+        let error = match self.store.get(&name).await {
+            Ok(Some(object)) => return Ok(object),
+            Ok(None) => StoreError::listed_in_vain(&name),
+            Err(error) if error.kind == Failure::Archived => {
+                return Err(Flaw::Archived.of(&name).into());
+            }
+            Err(error) if error.kind == Failure::Denied => error,
+            Err(error) => return Err(error.into()),
+        };
+        let (folder, file) = name.rsplit_once('/').expect("a history has a folder");
+        let listed = self.store.list_after(folder, &file[..file.len() - 1]).await?;
+        match listed.iter().any(|(listed, _)| listed == file) {
+            true => Err(error.into()),
+            false => Err(Flaw::Missing.of(&name).into()),
         }
     }
 
@@ -190,44 +214,113 @@ impl History<'_> {
         Ok(Inventory::new(listed.into_iter().filter_map(own)).log)
     }
 
-    /// Returns the name of the newest segment, which merges and retention never delete.
-    pub async fn newest_segment(self) -> Result<Option<LogName>, StoreError> {
-        let merged = self.list(&[MERGED]).await?.0.log.last().map_or(0, |(name, _)| name.last);
-        Ok(self.segments_after(merged).await?.last().map(|(name, _)| *name))
+    /// Returns the last object of the log. Merges and retention never delete the newest segment,
+    /// so that is a merged object only after a loss.
+    pub async fn newest_object(self) -> Result<Option<(LogName, u64)>, StoreError> {
+        let merged = self.list(&[MERGED]).await?.0.log.pop();
+        Ok(self.segments_after(merged.map_or(0, |(name, _)| name.last)).await?.pop().or(merged))
     }
 
-    pub async fn head(self, origin: &Origin) -> Result<Head, BackupError> {
-        let mut newest = self.newest_segment().await?;
-        while let Some(name) = newest {
-            let read = self.last_segment(name).await;
-            if matches!(&read, Err(BackupError::Object(bad)) if bad.flaw == Flaw::Missing) {
-                // The segment may have been merged since the listing, if newer ones were written.
-                newest = self.newest_segment().await?;
-                if newest > Some(name) {
-                    continue;
-                }
+    /// Reads the end of the history that begins at `start`. If it is still `known`, that takes a
+    /// single listing. Returns `None` if the object that has the end is bad.
+    pub async fn tail(
+        self,
+        start: Option<Head>,
+        known: Option<Tail>,
+    ) -> Result<Option<Tail>, BackupError> {
+        let mut newest = None;
+        if let Some(Tail { end, object }) = known {
+            let after = object.map_or(end.head.entry.index, |(name, _)| name.last - 1);
+            newest = self.segments_after(after).await?.pop();
+            if newest == object {
+                return Ok(known);
             }
-            return Ok(read?.head);
         }
-        Ok(origin.start)
+        loop {
+            if newest.is_none() {
+                newest = self.newest_object().await?;
+            }
+            let Some((name, _)) = newest else {
+                let end = start.map(|head| End { head, is_sealed: false });
+                return Ok(end.map(|end| Tail { end, object: None }));
+            };
+            match self.last_segment(name).await {
+                Ok(last) => {
+                    let end = End { head: last.head, is_sealed: last.is_seal() };
+                    return Ok(Some(Tail { end, object: newest }));
+                }
+                // It has been merged since the listing.
+                Err(BackupError::Object(bad)) if bad.flaw == Flaw::Missing => newest = None,
+                Err(BackupError::Object(_)) => {
+                    return Ok(known.filter(|it| it.object.is_some_and(|(own, _)| own == name)));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Makes `head` the final head. Returns false if a segment has come first.
+    pub async fn seal(self, head: Head, member: u64) -> Result<bool, BackupError> {
+        let name = LogName::segment(head.entry.index + 1);
+        let seal = Content::Segment(Segment { member, after: head.entry, head });
+        let object = Encoder { history: self.id.clone(), key: None }.header(seal);
+        self.store.create(&Name::Log(name).of(self.id), object.into()).await?;
+        // The put also succeeds if a merge has freed the name.
+        match self.segments_after(head.entry.index).await?[..] {
+            [] => Err(StoreError::refused_in_vain(&Name::Log(name).of(self.id)).into()),
+            [(only, _)] if only == name => Ok(self.last_segment(name).await?.is_seal()),
+            _ => Ok(false),
+        }
     }
 
     /// Returns the span of the history, skipping flawed objects. `None` if there is no snapshot,
-    /// and neither the origin nor any segment is readable.
-    pub async fn span(self, inventory: &Inventory) -> Result<Option<Span>, BackupError> {
-        let origin = if_sound(self.origin().await)?;
-        let mut shipped = None;
+    /// and neither an origin nor any segment is readable. Also returns the head, unless its object
+    /// is bad.
+    pub async fn span(
+        self,
+        origin: Option<Origin>,
+        inventory: &Inventory,
+    ) -> Result<Option<(Span, Option<Head>)>, BackupError> {
+        let start = origin.as_ref().map(|origin| origin.start);
+        let (mut shipped, mut is_last) = (start, true);
         for (name, _) in inventory.log.iter().rev() {
             if let Some(segment) = if_sound(self.last_segment(*name).await)? {
-                shipped = Some(segment.head.point());
+                shipped = Some(segment.head);
                 break;
             }
+            is_last = false;
         }
         let snapshot = inventory.snapshots.last().map(|name| name.point);
-        let start = origin.as_ref().map(|origin| origin.start.point());
-        let last = [start, shipped, snapshot].into_iter().flatten();
+        let last = [shipped.map(|head| head.point()), snapshot].into_iter().flatten();
         let last = last.max_by_key(|point| (point.index, point.time));
         let first = inventory.snapshots.first().map(|name| name.point);
-        Ok(last.map(|last| Span { id: self.id.clone(), origin, first, last }))
+        let span = last.map(|last| Span { id: self.id.clone(), origin, first, last });
+        Ok(span.map(|span| (span, shipped.filter(|_| is_last))))
+    }
+
+    /// Returns the origin that the history's record has, or else that of its folder.
+    pub async fn origin_or(self, recorded: Option<&Origin>) -> Result<Option<Origin>, BackupError> {
+        match recorded {
+            Some(origin) => Ok(Some(origin.clone())),
+            None => if_sound(self.origin().await),
+        }
+    }
+
+    pub async fn describe(self, recorded: Option<&Origin>) -> Result<Description, BackupError> {
+        let origin = self.origin_or(recorded).await?;
+        let tail = self.tail(origin.as_ref().map(|origin| origin.start), None).await?;
+        let head = tail.map(|tail| tail.end.head);
+        let snapshots = self.list(&[SNAPSHOTS]).await?.0.snapshots;
+        let manifest = match snapshots.last() {
+            Some(name) => if_sound(self.manifest(*name).await)?,
+            None => None,
+        };
+        Ok(Description {
+            cluster: origin.map(|origin| origin.cluster),
+            members: manifest.map(|manifest| manifest.members).unwrap_or_default(),
+            from: snapshots.first().map(|name| name.point.time),
+            last: head.map(|head| (head.time, head.revision)),
+            keys: head.and_then(|head| head.keys),
+        })
     }
 }

@@ -12,6 +12,7 @@ use bytes::{Buf, Bytes};
 use quorate_core::backup::check::CheckRecord;
 use quorate_core::backup::clock::ClockRecord;
 use quorate_core::backup::layout::{HistoryId, SnapshotName};
+use quorate_core::backup::records::Record;
 use quorate_core::backup::{EntryId, Head, Origin, Point};
 use serde::{Deserialize, Serialize};
 
@@ -32,6 +33,7 @@ const ZSTD_LEVEL: i32 = 1;
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Content {
+    Record(Record),
     Origin(Origin),
     Segment(Segment),
     Snapshot(Manifest),
@@ -55,6 +57,13 @@ pub struct Segment {
     pub head: Head,
 }
 
+impl Segment {
+    /// A seal is a segment without entries. It takes the name that the next one would need.
+    pub fn is_seal(&self) -> bool {
+        self.after == self.head.entry
+    }
+}
+
 /// Describes a snapshot. It is written after all parts, so a snapshot that has a manifest is
 /// complete.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
@@ -75,6 +84,12 @@ pub struct Manifest {
     pub ttl_min: i64,
     /// The public key that the parts are encrypted to.
     pub key: Option<String>,
+    /// Whether that member's engine compressed its values.
+    #[serde(default)]
+    pub compresses: bool,
+    /// The members, in the form of `--initial-cluster`.
+    #[serde(default)]
+    pub members: String,
 }
 
 impl Manifest {
@@ -161,12 +176,17 @@ impl Frame {
         let (mut frames, size) = (Vec::new(), object.len());
         while frames.is_empty() || !object.is_empty() {
             let at = size - object.len();
-            frames.push(Frame::next(history, &mut object, at).map_err(|flaw| flaw.of(name))?);
+            frames.push(Frame::next(Some(history), &mut object, at).map_err(|flaw| flaw.of(name))?);
         }
         Ok(frames)
     }
 
-    fn next(history: &HistoryId, rest: &mut Bytes, at: usize) -> Result<Self, Flaw> {
+    /// Parses the first frame of an object that lies outside the histories.
+    pub fn first(name: &str, mut object: Bytes) -> Result<Self, BadObject> {
+        Frame::next(None, &mut object, 0).map_err(|flaw| flaw.of(name))
+    }
+
+    fn next(history: Option<&HistoryId>, rest: &mut Bytes, at: usize) -> Result<Self, Flaw> {
         let damaged = |what: &str| Flaw::Damaged(format!("the frame at byte {at} {what}"));
         if !rest.starts_with(&MAGIC[..rest.len().min(MAGIC.len())]) {
             return Err(match at {
@@ -192,7 +212,7 @@ impl Frame {
         let header: Header = serde_json::from_slice(&text).map_err(|error| {
             damaged(&format!("has a header that does not parse: {:?}", error.to_string()))
         })?;
-        if header.history != *history {
+        if history.is_some_and(|history| header.history != *history) {
             return Err(Flaw::Foreign(format!("it belongs to history {}", header.history)));
         }
         Ok(Frame { content: header.content, encoding: header.payload, header: text, stored })

@@ -6,6 +6,7 @@
 //! | [`store`] | accesses S3, Azure or a directory |
 //! | [`frame`], [`payload`], [`keys`] | encode and encrypt objects |
 //! | [`catalog`] | lists what a store holds |
+//! | [`records`] | reads and writes the records, which begin and close histories |
 //! | `check` | checks the objects that a restore of the newest state needs |
 //! | [`ship`] | uploads histories from a running member |
 //! | [`read`] | replays, verifies and restores histories |
@@ -34,6 +35,7 @@ pub mod frame;
 pub mod keys;
 pub mod payload;
 pub mod read;
+pub mod records;
 pub mod ship;
 pub mod store;
 pub mod time;

@@ -6,6 +6,7 @@ use quorate_core::backup::Point;
 use quorate_core::backup::backlog::AppliedEntry;
 use quorate_core::backup::digest::StateDigests;
 use quorate_core::backup::redact::redacted;
+use quorate_core::backup::times::Timing;
 use quorate_proto::raftpb;
 
 /// The table of the frames that hold the state of the v2 API, as etcd's JSON.
@@ -37,6 +38,10 @@ pub struct Entry {
     pub time: i64,
     #[prost(fixed32, optional, tag = "4")]
     pub changes: Option<u32>,
+    /// Set if the member was catching up, so that `time` is only an upper bound. It says whether
+    /// the entry may have changed data.
+    #[prost(bool, optional, tag = "5")]
+    pub late_write: Option<bool>,
 }
 
 impl Entry {
@@ -44,7 +49,18 @@ impl Entry {
     pub fn of(applied: &AppliedEntry) -> Self {
         let AppliedEntry { entry, revision, time, changes, .. } = applied;
         let entry = raftpb::Entry { data: redacted(entry), ..*entry };
-        Entry { entry, revision: *revision, time: *time, changes: *changes }
+        let late_write = applied.is_late.then_some(applied.is_write);
+        Entry { entry, revision: *revision, time: *time, changes: *changes, late_write }
+    }
+
+    pub fn timing(&self) -> Timing {
+        // In format 1, only the lack of a digest shows that an entry was read from the WAL.
+        let from_wal = self.changes.is_none().then(|| !self.entry.data.is_empty());
+        match self.late_write.or(from_wal) {
+            None => Timing::Exact,
+            Some(false) => Timing::Late,
+            Some(true) => Timing::LateWrite,
+        }
     }
 
     pub fn point(&self) -> Point {

@@ -33,8 +33,8 @@ pub struct BackupFlags {
     /// File with the private key of an encrypted backup; may be repeated
     #[arg(long, value_name = "string")]
     pub private_key: Vec<PathBuf>,
-    /// ID of the backup history to read, as shown by 'utl backup list' (default: the history that
-    /// contains the requested revision or time)
+    /// ID of the backup history to read, as shown by 'utl backup list' (default: the only
+    /// open history, or the one of its past that has the requested revision or time)
     #[arg(long, value_name = "string")]
     pub history: Option<String>,
     /// Directory for a temporary copy of the backup's database (default: $TMPDIR or /var/tmp)
@@ -58,7 +58,7 @@ impl BackupFlags {
         let from = from.parse().map_err(|what| wrong("from", what))?;
         let history =
             history.map(|id| id.parse()).transpose().map_err(|what| wrong("history", what))?;
-        Ok(Some(BackupArgs { from, private_key, history, temp_dir }))
+        Ok(Some(BackupArgs { from: Some(from), private_key, history, temp_dir }))
     }
 }
 

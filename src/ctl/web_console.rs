@@ -69,7 +69,7 @@ pub fn run(args: &[OsString]) -> ExitCode {
 /// The backup that the flags name, if any.
 fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
     let Some(args) = given.backup()? else { return Ok(None) };
-    let location = args.from.to_string();
+    let location = args.location().to_string();
     let mut flags = vec![format!("--from={location}")];
     for key in &given.private_key {
         let key = std::path::absolute(key).unwrap_or_else(|_| key.clone());
@@ -79,8 +79,10 @@ fn backup_of(given: &BackupFlags) -> Result<Option<Backup>, Failure> {
     let replay: Replay = Box::new(move |moment, keys| {
         let args = args.clone();
         Box::pin(async move {
-            let moment =
-                MomentArgs { at: Some(MomentArgs::past_time(&moment)?), ..Default::default() };
+            let moment = MomentArgs {
+                at: Some(MomentArgs::past_time_or_now(&moment)?),
+                ..Default::default()
+            };
             let replayed = backup::read(args, moment, &keys, std::future::pending()).await;
             replayed.map_err(|failure| failure.message)
         })

@@ -316,9 +316,9 @@ impl Report {
     }
 
     fn add_backup(&mut self, cluster: &Cluster) {
-        let backups = cluster.members.iter().filter_map(|it| it.metrics.as_ref()?.backup.as_ref());
-        if !backups.into_iter().any(|backup| backup.enabled) {
-            self.skip("the backup", "no member that answers is Quorate with --backup-to");
+        match crate::backup::of(cluster).next() {
+            Some(_) => self.notes.extend(crate::backup::note(cluster)),
+            None => self.skip("the backup", "no member that answers is Quorate with --backup-to"),
         }
     }
 

@@ -6,6 +6,7 @@
 #![forbid(unsafe_code)]
 
 mod access;
+mod backup;
 mod connections;
 pub mod doctor;
 mod error;

@@ -7,6 +7,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::Id;
+use crate::backup::Backup;
 use crate::exposition::Page;
 use crate::traffic;
 
@@ -120,7 +121,6 @@ pub(super) struct Signs {
     pub is_forced: bool,
     /// Whether its next start would obey that flag, whoever has joined.
     pub would_force: bool,
-    pub has_backup_rival: bool,
     pub limits: Limits,
     pub transfers: Vec<Transfer>,
 }
@@ -316,19 +316,6 @@ pub(super) struct Certificate {
 
 #[derive(Default, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct Backup {
-    pub enabled: bool,
-    pub shipping: bool,
-    pub unshipped_age_seconds: f64,
-    pub last_snapshot: Option<f64>,
-    pub last_check: Option<f64>,
-    pub flaws: f64,
-    pub gaps: f64,
-    pub failures: f64,
-}
-
-#[derive(Default, Serialize)]
-#[serde(rename_all = "camelCase")]
 pub(super) struct Repair {
     pub in_progress: bool,
     pub repairs: f64,
@@ -390,16 +377,7 @@ impl Metrics {
                 .filter_map(|&(name, of)| Some((name, histogram(&page, of)?)))
                 .collect(),
             certificates: expiries("quorate_tls_certificate_expiry_timestamp_seconds").collect(),
-            backup: is_quorate.then(|| Backup {
-                enabled: is_set("quorate_backup_enabled"),
-                shipping: is_set("quorate_backup_shipping"),
-                unshipped_age_seconds: number("quorate_backup_unshipped_age_seconds"),
-                last_snapshot: positive("quorate_backup_last_snapshot_timestamp_seconds"),
-                last_check: positive("quorate_backup_last_check_timestamp_seconds"),
-                flaws: number("quorate_backup_flaws_total"),
-                gaps: number("quorate_backup_gaps_total"),
-                failures: number("quorate_backup_failures_total"),
-            }),
+            backup: is_quorate.then(|| Backup::read(&page)),
             repair: is_quorate.then(|| Repair {
                 in_progress: is_set("quorate_repair_in_progress")
                     || is_set("quorate_scrub_unrepaired"),
@@ -450,7 +428,6 @@ impl Metrics {
                     .map(|version| Vec::from_iter(version.split('.').take(2)).join("."))
                     .max(),
                 holds_version: is_set("quorate_cluster_version_held"),
-                has_backup_rival: is_set("quorate_backup_rival_histories"),
                 limits: Limits::read(&page),
                 transfers: Transfer::read(&page),
                 has_v2_keys: is_set("quorate_v2_has_keys"),

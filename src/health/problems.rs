@@ -15,8 +15,6 @@ const CERTIFICATE_DAYS: f64 = 7.0;
 /// A CA's expiry is reported earlier, because rotating it takes three rounds over all members and
 /// clients.
 const CA_DAYS: f64 = 30.0;
-const UNSHIPPED_SECONDS: f64 = 60.0;
-const UNCHECKED_SECONDS: f64 = 3.0 * 3600.0;
 /// After a write has been pending for this long, a strict audit log refuses requests.
 const AUDIT_PENDING_SECONDS: f64 = 5.0;
 const LIMIT_SHARE: f64 = 0.85;
@@ -81,7 +79,8 @@ pub(super) fn compact_once(problems: &mut [Problem]) {
 }
 
 pub(super) fn of(cluster: &Cluster) -> Vec<Problem> {
-    let mut found = Vec::from_iter(of_backup(cluster).into_iter().chain(of_versions(cluster)));
+    let mut found = crate::backup::problems(cluster);
+    found.extend(of_versions(cluster));
     found.extend(trends::of(cluster));
     found.extend(of_limits(cluster).0);
     for member in &cluster.members {
@@ -153,42 +152,6 @@ pub(super) fn of_limits(cluster: &Cluster) -> (Vec<Problem>, Vec<String>) {
     (found, notes)
 }
 
-fn of_backup(cluster: &Cluster) -> Option<Problem> {
-    let backups = || {
-        let metrics = cluster.members.iter().filter_map(|member| member.metrics.as_ref());
-        metrics.filter_map(|metrics| metrics.backup.as_ref()).filter(|backup| backup.enabled)
-    };
-    let age = backups().map(|backup| backup.unshipped_age_seconds).fold(0.0, f64::max);
-    if age > UNSHIPPED_SECONDS {
-        return Some(warning(
-            format!("The backup is {age:.0} s behind"),
-            "Newer writes would be lost with the cluster. Read the leader's log, and check that it can \
-             write to the backup's location.",
-        ));
-    }
-    let checked = backups().filter(|backup| backup.shipping).find_map(|backup| backup.last_check);
-    if checked.is_some_and(|time| cluster.time as f64 / 1000.0 - time > UNCHECKED_SECONDS) {
-        return Some(warning(
-            "The backup has passed no check for hours",
-            "It may not restore. Read the leader's log, and run `quorate utl backup verify --newest`.",
-        ));
-    }
-    if backups().any(|backup| backup.flaws > 0.0) {
-        return Some(warning(
-            "An object of the backup was lost or damaged",
-            "A new snapshot protects the newest state, and `quorate utl backup verify` shows which earlier \
-             moments are lost. Find out what else changes the backup's location.",
-        ));
-    }
-    backups().any(|backup| backup.gaps > 0.0).then(|| {
-        warning(
-            "The backup has a gap",
-            "Moments within it cannot be restored; later ones can. `quorate utl backup list` shows it. \
-             Find out why the backup's location was unreachable.",
-        )
-    })
-}
-
 fn of_audit_log(name: &str, signs: &Signs, now: f64) -> Option<Problem> {
     if signs.audit_pending_since.is_some_and(|since| now - since > AUDIT_PENDING_SECONDS) {
         return Some(critical(
@@ -221,13 +184,6 @@ fn of_metrics(name: &str, metrics: &Metrics, now: f64, found: &mut Vec<Problem>)
                 disk.data.size / MIB,
                 quota / MIB
             ),
-        ));
-    }
-    if metrics.signs.has_backup_rival {
-        found.push(warning(
-            "Another cluster with the same past ships to this backup",
-            "Clients may be split between the two, and `quorate utl backup list` shows both. Stop the \
-             one that they must not use, as docs/operations/second-site.md describes.",
         ));
     }
     if metrics.engine.as_deref() == Some("memory") {
@@ -331,8 +287,8 @@ mod tests {
                 "The files of m1 are close to --quota-physical-bytes",
             ),
             (
-                "quorate_backup_rival_histories 1",
-                "Another cluster with the same past ships to this backup",
+                "quorate_backup_enabled 1\nquorate_backup_rival_histories 1",
+                "A restore from the backup would ask which history is meant",
             ),
             ("quorate_tls_files_unusable 1", "m1 cannot read a changed TLS file"),
             ("quorate_engine_info{engine=\"memory\"} 1", "m1 runs the memory engine"),

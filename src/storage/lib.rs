@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use crate::disk::{Disk, LockKind, OpenMode};
 
+pub mod anchor_file;
 pub mod bulk_load;
 pub mod commit_claim;
 pub mod defrag;
@@ -87,12 +88,12 @@ fn sync_parent(disk: &dyn Disk, path: &Path) -> Result<(), FileError> {
     disk.sync_dir(parent).map_err(FileError::at("sync", parent))
 }
 
-fn write_durably(disk: &dyn Disk, path: &Path, text: &str) -> Result<(), FileError> {
+fn write_durably(disk: &dyn Disk, path: &Path, content: impl AsRef<[u8]>) -> Result<(), FileError> {
     let file = disk.open(path, OpenMode::Truncate).map_err(FileError::at("create", path))?;
     // Sync the directory entry first, because a marker file is effective even if empty, and an
     // empty file fits on a full disk.
     sync_parent(disk, path)?;
-    file.write_at(text.as_bytes(), 0).map_err(FileError::at("write", path))?;
+    file.write_at(content.as_ref(), 0).map_err(FileError::at("write", path))?;
     file.sync_all().map_err(FileError::at("sync", path))
 }
 

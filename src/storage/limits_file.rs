@@ -58,7 +58,7 @@ impl TemporaryLimitsFile {
         }
         let text = serde_json::to_string_pretty(&Content { version: VERSION, rules });
         let new = self.path.with_extension("new");
-        crate::write_durably(disk, &new, &text.expect("its keys are texts"))?;
+        crate::write_durably(disk, &new, text.expect("its keys are texts"))?;
         disk.rename(&new, &self.path).map_err(FileError::at("rename", &new))?;
         crate::sync_parent(disk, &self.path)
     }

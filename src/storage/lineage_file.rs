@@ -94,7 +94,7 @@ impl LineageFile {
         let json = serde_json::to_string(saved).expect("numbers are always JSON");
         let new = self.path.with_extension("new");
         create_dir_durably(disk, above(&new))?;
-        write_durably(disk, &new, &with_crc(&json))?;
+        write_durably(disk, &new, with_crc(&json))?;
         disk.rename(&new, &self.path).map_err(FileError::at("rename", &new))?;
         sync_parent(disk, &self.path)
     }

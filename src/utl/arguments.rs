@@ -133,10 +133,18 @@ pub struct RestoreArgs {
 
 /// etcd's default of `--initial-cluster-token`.
 pub const DEFAULT_TOKEN: &str = "etcd-cluster";
+pub const DEFAULT_NAME: &str = "default";
+pub const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 
 /// The member that a restore makes.
 #[derive(Args, Clone, Debug)]
 pub struct MemberArgs {
+    /// The member's configuration file, which gives its name, directories, peer URLs, cluster,
+    /// engine and engine options
+    #[arg(long, value_name = "FILE", conflicts_with_all = [
+        "data_dir", "wal_dir", "initial_advertise_peer_urls", "engine", "engine_options",
+    ])]
+    pub config_file: Option<PathBuf>,
     /// Data directory to create (default: the member's name followed by .etcd)
     #[arg(long, value_name = "DIR")]
     pub data_dir: Option<PathBuf>,
@@ -144,10 +152,10 @@ pub struct MemberArgs {
     #[arg(long, value_name = "DIR")]
     pub wal_dir: Option<PathBuf>,
     /// Name of this member
-    #[arg(long, default_value = "default")]
+    #[arg(long, default_value = DEFAULT_NAME)]
     pub name: String,
     /// Members of the new cluster
-    #[arg(long, value_name = "NAME=URL,...", default_value = "default=http://localhost:2380")]
+    #[arg(long, value_name = "NAME=URL,...", default_value = DEFAULT_CLUSTER)]
     pub initial_cluster: String,
     /// Token of the new cluster, which distinguishes it from the old cluster
     #[arg(long, value_name = "TOKEN", default_value = DEFAULT_TOKEN)]

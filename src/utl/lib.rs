@@ -11,6 +11,7 @@ mod dump_db;
 mod dump_logs;
 mod error;
 mod hashkv;
+mod member_file;
 mod migrate;
 mod output;
 mod progress;
@@ -18,6 +19,7 @@ mod quote;
 mod signals;
 pub mod snapshot;
 
+use std::collections::BTreeMap;
 use std::process::ExitCode;
 use std::time::Instant;
 
@@ -140,12 +142,13 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
             print(&formatted(form, &status.cells(), &status))?;
         }
         Task::Snapshot(SnapshotTask::Restore(args)) => {
-            let plan = restore::plan(args, program)?;
+            let (plan, note) = restore::plan(args, program)?;
             note_signals();
             let begun = Instant::now();
             let restored = restore(&plan, job)?;
             progress.finish();
             tell(restore::summary(&restored, begun.elapsed().as_secs_f64(), &plan));
+            note.into_iter().for_each(tell);
         }
         Task::Backup(task) => return backup::run(task, &write_out, job, &progress),
         Task::Hashkv(args) => {
@@ -200,18 +203,24 @@ fn run_task(cli: Cli, program: &str) -> Result<ExitCode, UtlError> {
 
 /// Looks up an engine by name, and parses its options.
 fn engine(name: &str, options: &str) -> Result<(&'static BuiltIn, Options), UtlError> {
-    let refused = |what: String| UtlError::Refused(what);
-    let engine = engine_built_in::find(name).ok_or_else(|| {
-        refused(format!(
-            "--engine: unknown engine {name:?} (supported are {})",
-            engine_built_in::names()
-        ))
-    })?;
-    let given =
-        parse_options(options).map_err(|what| refused(format!("--engine-options: {what}")))?;
-    let options = Options::new(engine.about, &given)
-        .map_err(|error| refused(format!("--engine-options: {error}")))?;
-    Ok((engine, options))
+    let engine = named_engine(name)?;
+    Ok((engine, engine_options(engine, &parsed_options(options)?)?))
+}
+
+fn named_engine(name: &str) -> Result<&'static BuiltIn, UtlError> {
+    engine_built_in::find(name).ok_or_else(|| {
+        let names = engine_built_in::names();
+        UtlError::Refused(format!("--engine: unknown engine {name:?} (supported are {names})"))
+    })
+}
+
+fn parsed_options(text: &str) -> Result<BTreeMap<String, String>, UtlError> {
+    parse_options(text).map_err(|what| UtlError::Refused(format!("--engine-options: {what}")))
+}
+
+fn engine_options(engine: &BuiltIn, given: &BTreeMap<String, String>) -> Result<Options, UtlError> {
+    Options::new(engine.about, given)
+        .map_err(|error| UtlError::Refused(format!("--engine-options: {error}")))
 }
 
 fn convert_plan(args: ConvertArgs) -> Result<quorate_storage::offline::convert::Plan, UtlError> {

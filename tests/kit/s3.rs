@@ -141,6 +141,10 @@ pub enum Fault {
     /// A put succeeds although its condition has failed.
     IgnoredCondition,
     NotImplemented,
+    /// The 404 of a reverse proxy whose backend is away.
+    NotFound,
+    /// A missing object gets 403, as for a user who may not list.
+    DeniedIfMissing,
     Archived,
     /// A listing also has keys that AWS allows, and MinIO does not.
     OddNames,
@@ -286,6 +290,13 @@ fn serve(mut client: TcpStream, server: SocketAddr, state: &Mutex<State>) -> io:
         Fault::SlowDown => error("503 Slow Down", "SlowDown"),
         Fault::AccessDenied => error("403 Forbidden", "AccessDenied"),
         Fault::NotImplemented => error("501 Not Implemented", "NotImplemented"),
+        Fault::NotFound => reply("404 Not Found", "404 page not found"),
+        Fault::DeniedIfMissing => match ask()? {
+            missing if missing.starts_with(b"HTTP/1.1 404") => {
+                error("403 Forbidden", "AccessDenied")
+            }
+            other => other,
+        },
         Fault::Archived => error("403 Forbidden", "InvalidObjectState"),
         Fault::OddNames => reply("200 OK", &with_odd_names(&String::from_utf8_lossy(&ask()?))),
         Fault::CutRequest | Fault::Hang => Vec::new(),

@@ -4,6 +4,8 @@
 //! | --- | --- |
 //! | `options.rs` | defines the flags that select a backup and a point in time |
 //! | `download.rs` | prefetches objects from the store |
+//! | `choose.rs` | finds the history that has a moment, or asks |
+//! | `close.rs` | closes a history by an operator's command |
 //! | `replica.rs` | loads a snapshot into an engine, and checks each replayed segment |
 //! | `search.rs` | finds the log entry that corresponds to a time |
 //! | `past.rs` | reads keys as of a point in time |
@@ -11,6 +13,8 @@
 //! | `summary.rs` | summarises a history without replaying it |
 //! | `verify.rs` | replays an entire history, and reports bad objects |
 
+mod choose;
+mod close;
 mod download;
 mod options;
 mod past;
@@ -20,14 +24,14 @@ mod search;
 mod summary;
 mod verify;
 
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use quorate_core::backup::choice::{Moment, NoChoice, Span, candidates, choose};
+use quorate_core::backup::choice::{Moment, Span};
 use quorate_core::backup::layout::HistoryId;
+use quorate_core::backup::records::Closer;
 use quorate_core::backup::upkeep::Inventory;
-use quorate_core::backup::{Cause, UnixMs};
+use quorate_core::backup::{Head, Origin, UnixMs};
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::job::Job;
 pub use quorate_storage::offline::replayer::{Pace, Replayer};
@@ -42,12 +46,17 @@ pub use self::verify::Verified;
 use crate::catalog::History;
 use crate::error::BackupError;
 use crate::keys::PrivateKey;
+use crate::records::Records;
 use crate::store::{Failure, Patient, SharedStore, UNREADABLE};
 use crate::time::{self, Shown};
 
 /// A history and the listing of its objects.
 pub struct Listed {
     pub span: Span,
+    /// `None` if the object that has it is bad.
+    pub head: Option<Head>,
+    /// `None` while the history is open.
+    pub closed_by: Option<Closer>,
     pub inventory: Inventory,
     /// Objects in the history's folders that Quorate did not write.
     pub unknown: Vec<String>,
@@ -66,12 +75,13 @@ pub struct Backup {
     /// The directory for temporary engines.
     temp_dir: PathBuf,
     opened: UnixMs,
-    /// The newest history that this user may not read.
-    unreadable: Option<HistoryId>,
+    pub records: Records,
+    /// The command that a question repeats with `--history`. Without one, it names only that flag.
+    pub command: Option<String>,
     /// Whether a replay ignores a mismatch with the recorded digests, which a diverged member
     /// causes.
     pub skips_digests: bool,
-    /// Oldest first.
+    /// Oldest first, without those that have expired or that this user may not read.
     pub histories: Vec<Listed>,
 }
 
@@ -95,18 +105,21 @@ impl Backup {
         for name in names.filter(|name| name.contains(UNREADABLE)) {
             job.progress.warn(format!("{name:?} is not Quorate's, and is left alone"));
         }
-        let (mut histories, mut unreadable) = (Vec::new(), BTreeMap::new());
-        for id in top.folders.iter().filter_map(|name| name.parse::<HistoryId>().ok()) {
-            match downloader.start(list(store.clone(), id.clone())).wait(job) {
+        let listing = store.clone();
+        let records = async move { Records::default().reread(&*listing).await };
+        let records = downloader.start(records).wait(job)?;
+        let (mut histories, mut denial) = (Vec::new(), None);
+        for it in records.register.histories() {
+            let (id, closed_by) = (it.id, it.closure.map(|closure| closure.by));
+            let listed = list(store.clone(), id.clone(), it.origin.cloned(), closed_by);
+            match downloader.start(listed).wait(job) {
                 Err(BackupError::Store(error)) if error.kind == Failure::Denied => {
                     job.progress.warn(format!("history {id} is left out: {error}"));
-                    unreadable.insert(id, error);
+                    denial = Some(error);
                 }
                 listed => histories.extend(listed?),
             }
         }
-        histories.sort_by_key(|listed| (listed.span.begun(), listed.span.id.clone()));
-        let (unreadable, denial) = unreadable.pop_last().unzip();
         if histories.is_empty() {
             let what =
                 format!("{shown} has no backup: give the URL that the members have in --backup-to");
@@ -119,23 +132,11 @@ impl Backup {
             downloader,
             temp_dir,
             opened,
-            unreadable,
+            records,
+            command: None,
             skips_digests: false,
             histories,
         })
-    }
-
-    /// Fails if the newest history is unreadable, so that an older one is not mistaken for it.
-    fn check_newest_is_readable(&self) -> Result<(), BackupError> {
-        match &self.unreadable {
-            Some(id) if self.histories.iter().all(|listed| listed.span.id < *id) => {
-                Err(BackupError::Refused(format!(
-                    "the newest history {id} cannot be read: get the permission, or choose with --history{}",
-                    self.held()
-                )))
-            }
-            _ => Ok(()),
-        }
     }
 
     fn list_again(&self, id: &HistoryId, job: &Job<'_>) -> Result<Inventory, BackupError> {
@@ -157,90 +158,6 @@ impl Backup {
         })
     }
 
-    /// Returns the history that contains `moment`. If `named` is given, only that history is
-    /// considered.
-    ///
-    /// # Errors
-    /// `Refused` if there is none, or more than one.
-    pub fn find(
-        &self,
-        named: Option<&HistoryId>,
-        moment: Moment,
-        job: &Job<'_>,
-    ) -> Result<&Listed, BackupError> {
-        let mut spans = match named {
-            Some(id) => vec![self.history(id)?.span.clone()],
-            None => self.spans(),
-        };
-        if let Moment::Time(time) = moment {
-            self.correct_beginnings(&mut spans, time, job)?;
-        }
-        let what = match moment {
-            Moment::Newest => "a complete snapshot".to_owned(),
-            Moment::Revision(revision) => format!("revision {revision}"),
-            Moment::Time(time) => time::local(time),
-            Moment::Index(index) => format!("entry {index}"),
-        };
-        let chosen = choose(&spans, moment).map_err(|refusal| {
-            let place = named.map_or(self.shown.clone(), |id| format!("history {id}"));
-            BackupError::Refused(match refusal {
-                NoChoice::NotHeld => format!("{place} does not have {what}{}", self.held()),
-                NoChoice::Ambiguous(one, other) => format!(
-                    "histories {one} and {other} are of two clusters, and both may be meant: choose with --history{}",
-                    self.held()
-                ),
-                NoChoice::Empty { latest, earlier } => format!(
-                    "history {latest} is of a new cluster that never had a key. For the data before it, add --history {earlier}{}",
-                    self.held()
-                ),
-            })
-        })?;
-        let others = candidates(&spans, moment).into_iter().filter(|span| span.id != chosen.id);
-        // A wrong clock must not make a lost cluster look newer than its restore.
-        let is_ahead = |span: &Span| span.last.time > self.opened.saturating_add(time::AHEAD_MS);
-        if moment == Moment::Newest
-            && is_ahead(chosen)
-            && others.clone().any(|other| !is_ahead(other))
-        {
-            return Err(BackupError::Refused(format!(
-                "history {} ends in the future, so it may not be the newest: choose with --history{}",
-                chosen.id,
-                self.held()
-            )));
-        }
-        let others: String = others.map(line).collect();
-        if !others.is_empty() {
-            let began = match chosen.origin.as_ref().map(|origin| origin.cause) {
-                Some(Cause::Founding) => "; this history began with a new cluster",
-                Some(Cause::Restore) => "; this history began with a restore",
-                _ => "",
-            };
-            job.progress.warn(format!(
-                "reading {}, which was written last{began}. If you mean another, name it with --history:{others}",
-                chosen.id
-            ));
-        }
-        let is_lost = |later: &Span| match moment {
-            Moment::Newest => later.first.is_none() && later.begun() >= chosen.last.time,
-            Moment::Time(time) => later.follows_gap_in(chosen) && time > chosen.last.time,
-            Moment::Revision(_) | Moment::Index(_) => false,
-        };
-        if let Some(later) = spans.iter().find(|span| is_lost(span)) {
-            job.progress.warn(format!(
-                "the backup lacks writes after {}: history {} had no snapshot yet",
-                Shown(chosen.last),
-                later.id
-            ));
-        }
-        self.history(&chosen.id)
-    }
-
-    /// Returns the list of restorable ranges that is appended to an error message.
-    fn held(&self) -> String {
-        let lines: String = self.histories.iter().map(|listed| line(&listed.span)).collect();
-        format!(". These can be restored:{lines}")
-    }
-
     /// Rebuilds the state at `moment` in an engine from `new_engine`. If a snapshot is bad, falls
     /// back to the previous one.
     ///
@@ -253,6 +170,16 @@ impl Backup {
         new_engine: NewEngine<'_>,
         job: &Job<'_>,
     ) -> Result<Replica, BackupError> {
+        if moment == Moment::Newest
+            && let Some(bad) = self.last_check(history, job)?.and_then(|it| history.lost_end(&it))
+        {
+            let Span { id, last, .. } = &history.span;
+            return Err(BackupError::Refused(format!(
+                "{bad}, so the newest writes are lost. The last moment before them is {}: --history {id} --index {}",
+                Shown(*last),
+                last.index
+            )));
+        }
         let (snapshots, entry) =
             (&history.inventory.snapshots, self.resolve(history, moment, job)?);
         let mut usable =
@@ -295,17 +222,17 @@ impl Backup {
     }
 }
 
-async fn list(store: SharedStore, id: HistoryId) -> Result<Option<Listed>, BackupError> {
+async fn list(
+    store: SharedStore,
+    id: HistoryId,
+    origin: Option<Origin>,
+    closed_by: Option<Closer>,
+) -> Result<Option<Listed>, BackupError> {
     let history = History { store: &*store, id: &id };
     let (inventory, unknown) = history.list_for_reading().await?;
-    let span = history.span(&inventory).await?;
-    Ok(span.map(|span| Listed { span, inventory, unknown }))
-}
-
-/// Formats a history as one line of the list at the end of a message.
-fn line(span: &Span) -> String {
-    match span.first {
-        Some(first) => format!("\n  {}: from {} to {}", span.id, Shown(first), Shown(span.last)),
-        None => format!("\n  {}: nothing, because it has no snapshot", span.id),
+    if closed_by.is_some() && !inventory.has_origin && inventory.snapshots.is_empty() {
+        return Ok(None);
     }
+    let span = history.span(history.origin_or(origin.as_ref()).await?, &inventory).await?;
+    Ok(span.map(|(span, head)| Listed { span, head, closed_by, inventory, unknown }))
 }

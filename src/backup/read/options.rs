@@ -25,13 +25,13 @@ const NOW: UnixMs = UnixMs::MAX;
 pub struct BackupArgs {
     /// Backup location, as given to the members' --backup-to: file:///DIR, s3://BUCKET/PREFIX or
     /// az://CONTAINER/PREFIX
-    #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser)]
-    pub from: Location,
+    #[arg(long, value_name = "URL", env = "QUORATE_BACKUP_TO", hide_env_values = true, value_parser = UrlParser, required = true)]
+    pub from: Option<Location>,
     /// File with the private key of an encrypted backup; may be repeated
     #[arg(long, value_name = "FILE")]
     pub private_key: Vec<PathBuf>,
-    /// ID of the backup history to read, as shown by 'backup list' (default: the history that
-    /// contains the requested revision or time)
+    /// ID of the backup history to read, as shown by 'backup list' (default: the only open
+    /// history, or the one of its past that has the requested revision or time)
     #[arg(long, value_name = "ID")]
     pub history: Option<HistoryId>,
     /// Directory for a temporary copy of the backup's database (default: $TMPDIR or /var/tmp)
@@ -59,6 +59,12 @@ impl TypedValueParser for UrlParser {
 }
 
 impl BackupArgs {
+    /// # Panics
+    /// If a command has made `--from` optional, and has not filled it in.
+    pub fn location(&self) -> &Location {
+        self.from.as_ref().expect("the flag is required")
+    }
+
     /// Reads the keys, and lists the backup.
     ///
     /// # Errors
@@ -69,24 +75,15 @@ impl BackupArgs {
         for path in &self.private_key {
             keys.extend(PrivateKey::read(path).map_err(|what| refused("private-key", what))?);
         }
-        let store = self.from.open(None).map_err(|what| refused("from", what))?;
+        let store = self.location().open(None).map_err(|what| refused("from", what))?;
         // /var/tmp is preferred, because /tmp is often in memory.
         let on_disk = Some(PathBuf::from("/var/tmp")).filter(|dir| dir.is_dir());
         let temp_dir = self.temp_dir.clone().or_else(|| match std::env::var_os("TMPDIR") {
             Some(_) => None,
             None => on_disk,
         });
-        let backup = Backup::open(
-            store,
-            self.from.to_string(),
-            keys,
-            temp_dir.unwrap_or_else(std::env::temp_dir),
-            job,
-        )?;
-        if self.history.is_none() {
-            backup.check_newest_is_readable()?;
-        }
-        Ok(backup)
+        let temp_dir = temp_dir.unwrap_or_else(std::env::temp_dir);
+        Backup::open(store, self.location().to_string(), keys, temp_dir, job)
     }
 }
 
@@ -112,7 +109,8 @@ impl MomentArgs {
         time::parse_past(text)
     }
 
-    fn past_time_or_now(text: &str) -> Result<UnixMs, String> {
+    /// The same, but `now` selects the newest state.
+    pub fn past_time_or_now(text: &str) -> Result<UnixMs, String> {
         if text.trim().eq_ignore_ascii_case("now") { Ok(NOW) } else { Self::past_time(text) }
     }
 

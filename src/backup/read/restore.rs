@@ -11,6 +11,7 @@ use quorate_core::alarm::Alarms;
 use quorate_core::backup::Point;
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::layout::HistoryId;
+use quorate_core::backup::succession;
 use quorate_core::bbolt::{DigestWriter, ExportTarget, write_tables};
 use quorate_core::cluster::cluster_version::{CLUSTER_VERSION, outlives_restore};
 use quorate_core::cluster::downgrade::DOWNGRADE;
@@ -28,7 +29,7 @@ use super::past::empty_engine;
 use super::{Backup, Listed, Replayer, Replica};
 use crate::catalog::if_sound;
 use crate::error::BackupError;
-use crate::ship::{self, RESTORED_FILE};
+use crate::ship::RESTORED_FILE;
 
 /// How the restored cluster differs from the state in the backup.
 #[derive(Clone, Debug)]
@@ -77,18 +78,33 @@ impl Backup {
     }
 
     /// Returns the engine of the member that took the snapshot for `moment`, or the default engine
-    /// if that one is unknown or in-memory.
+    /// if that one is unknown or in-memory. Also returns whether it compressed its values.
     pub fn source_engine(
         &self,
         history: &Listed,
         moment: Moment,
         job: &Job<'_>,
-    ) -> Result<&'static BuiltIn, BackupError> {
+    ) -> Result<(&'static BuiltIn, bool), BackupError> {
         let manifest = self.manifest_for(history, moment, job)?;
-        let engine = manifest.and_then(|manifest| engine_built_in::find(&manifest.engine));
+        let engine =
+            manifest.and_then(|it| Some((engine_built_in::find(&it.engine)?, it.compresses)));
         Ok(engine
-            .filter(|it| it.home_in(Path::new("")).is_some())
-            .unwrap_or(engine_built_in::DEFAULT))
+            .filter(|(engine, _)| engine.home_in(Path::new("")).is_some())
+            .unwrap_or((engine_built_in::DEFAULT, false)))
+    }
+
+    /// Returns the note for a cluster that begins at `revision` with a state of `read`.
+    pub fn note(&self, read: &Listed, new: &HistoryId, revision: i64) -> succession::Restored {
+        // The other members may have been restored earlier, and have begun the new history.
+        let open = self.histories.iter().filter(|it| it.closed_by.is_none() && it.span.id != *new);
+        // A history without a snapshot was no choice, and may yet get one.
+        let open = open.filter(|it| it.span.first.is_some());
+        succession::Restored {
+            history: new.clone(),
+            parent: read.span.id.clone(),
+            revision: Some(revision),
+            open: open.filter_map(|it| Some((it.span.id.clone(), it.head?.entry))).collect(),
+        }
     }
 
     fn manifest_for(
@@ -136,8 +152,7 @@ impl Backup {
         });
         let rewritten = staging.rewrite(&engine, 0, job)?;
         drop(engine);
-        let note =
-            ship::Restored { history: renewal.history.clone(), parent: history.span.id.clone() };
+        let note = self.note(history, &renewal.history, done.revision());
         let (path, json) = (work.join(RESTORED_FILE), serde_json::json!(note).to_string());
         std::fs::write(&path, json).map_err(FileError::at("write", &path))?;
         Ok((staging.finish(rewritten, v2, job)?, done))

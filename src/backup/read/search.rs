@@ -4,14 +4,14 @@ use prost::Message;
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::choice::{Moment, Span};
 use quorate_core::backup::layout::Name;
-use quorate_core::backup::times::{Meaning, Search, scope};
+use quorate_core::backup::times::{Meaning, Search, Timing, scope};
 use quorate_core::backup::upkeep::Inventory;
 use quorate_storage::offline::job::Job;
 
 use super::{Backup, Listed};
 use crate::catalog::{self, if_sound};
 use crate::error::BackupError;
-use crate::payload::{Entries, Entry};
+use crate::payload::Entries;
 use crate::time::{self, AHEAD_MS, Shown};
 
 impl Backup {
@@ -19,7 +19,7 @@ impl Backup {
     /// kinds of moment unchanged.
     ///
     /// # Errors
-    /// `Refused` if the time is ambiguous; store errors.
+    /// `Refused` unless the backup shows the state at that time exactly; store errors.
     pub(super) fn resolve(
         &self,
         history: &Listed,
@@ -37,7 +37,28 @@ impl Backup {
         }
         match self.meaning(history, time, job)? {
             Meaning::Nothing => Ok(moment),
-            Meaning::Entry { point, included, excluded } => {
+            Meaning::Between(one, other) => Err(BackupError::Refused(format!(
+                "the writes around {} have no exact times, because they were shipped after a restart or by a member \
+                 that was catching up. Choose by the revision, or with these flags:\n  \
+                 before them, {}: --history {id} --index {}\n  after them, by {}: --history {id} --index {}",
+                time::local(time),
+                Shown(one),
+                one.index,
+                Shown(other),
+                other.index
+            ))),
+            Meaning::Entry { point, is_bounded: false, .. }
+                if time > point.time && !self.is_complete_at(history, time, job)? =>
+            {
+                Err(BackupError::Refused(format!(
+                    "history {id} has no write after {}, so it may lack writes from before {}. For that last state, \
+                     give --history {id} and --revision {} instead of the time",
+                    Shown(point),
+                    time::local(time),
+                    point.revision
+                )))
+            }
+            Meaning::Entry { point, included, excluded, .. } => {
                 if let Some(later) = included {
                     warn(format!(
                         "the state includes writes with later times, from {} on",
@@ -64,6 +85,18 @@ impl Backup {
         }
     }
 
+    /// Whether the cluster has recorded, at `time` or later, that it had shipped all its writes.
+    fn is_complete_at(
+        &self,
+        history: &Listed,
+        time: UnixMs,
+        job: &Job<'_>,
+    ) -> Result<bool, BackupError> {
+        let check = self.last_check(history, job)?;
+        Ok(check
+            .is_some_and(|it| it.complete_at >= Some(time) && it.index <= history.span.last.index))
+    }
+
     /// Moves a span's start back to `time` if the history contains that time, but began while the
     /// clock was ahead.
     pub(super) fn correct_beginnings(
@@ -80,7 +113,9 @@ impl Backup {
             // to cover the time.
             let future = span.last.time.min(self.opened + AHEAD_MS);
             if span.first.is_some_and(|it| it.time > time && (!is_covered || it.time > future))
-                && let Meaning::Entry { point, .. } | Meaning::Either(point, _) =
+                && let Meaning::Entry { point, .. }
+                | Meaning::Either(point, _)
+                | Meaning::Between(point, _) =
                     self.meaning(self.history(&span.id)?, time, job)?
             {
                 span.first.insert(point).time = point.time.min(time);
@@ -117,7 +152,7 @@ impl Backup {
         };
         job.progress.step("searching", log.iter().map(|(_, bytes)| bytes).sum());
         let (mut search, mut seen, mut is_whole) = (Search::new(time), start.index, true);
-        search.see(start);
+        search.see(start, Timing::Exact);
         let names = log.iter().map(|(name, bytes)| (Name::Log(*name), *bytes));
         for ((name, bytes), (shown, object)) in log.iter().zip(self.download(&span.id, names, job))
         {
@@ -131,9 +166,10 @@ impl Backup {
                 let payload = frame.payload(&shown.of(&span.id), &self.keys).ok();
                 let entries =
                     payload.and_then(|it| Entries::decode(it).ok()).unwrap_or_default().entries;
-                for point in entries.iter().map(Entry::point).chain([segment.head.point()]) {
+                let points = entries.iter().map(|entry| (entry.point(), entry.timing()));
+                for (point, timing) in points.chain([(segment.head.point(), Timing::Exact)]) {
                     if point.index > seen && point.index <= span.last.index {
-                        search.see(point);
+                        search.see(point, timing);
                         seen = point.index;
                     }
                 }

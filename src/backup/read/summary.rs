@@ -18,6 +18,8 @@ pub struct Summary {
     /// Each change of the public key, with the first snapshot that uses the new key. `None` means
     /// no encryption.
     pub keys: Vec<(Option<String>, Point)>,
+    /// The members at the newest snapshot.
+    pub members: String,
     pub flaws: Vec<BadObject>,
 }
 
@@ -76,6 +78,7 @@ impl Backup {
                 Ok(Content::Snapshot(manifest)) if Name::Snapshot(manifest.name()) == name => {
                     let bad = bad_part(&manifest, inventory);
                     summary.flaws.extend(bad.map(|(part, flaw)| flaw.of(&part.of(id))));
+                    summary.members = manifest.members;
                     summary.keys.push((manifest.key, manifest.point));
                 }
                 Ok(_) => summary.flaws.push(misnamed(&shown)),

@@ -1,20 +1,23 @@
 //! Schedules the integrity checks of the backup, records their results, and triggers the repair of
 //! flaws.
 //!
+//! Between two full checks, quick ones compare only names and sizes, and leave no record.
+//!
 //! A new snapshot repairs most flaws, because a restore then reads nothing older. A snapshot cannot
-//! replace the origin or the newest segment, so a flaw in either object needs a new history.
+//! replace the origin or the newest segment, so damage to either needs a new history.
 
 use std::time::Duration;
 
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::check::{Budget, CheckRecord, Readings};
 use quorate_core::backup::layout::{CHECKS, HistoryId, Name, SNAPSHOTS, SnapshotName};
+use quorate_core::backup::succession::Log;
 use tokio::time::{Instant, sleep};
 
 use super::{Attached, Shipper, millis};
 use crate::catalog::{History, if_sound};
 use crate::check::{self, Pass};
-use crate::error::{BackupError, BadObject};
+use crate::error::{BackupError, BadObject, Flaw};
 use crate::frame::Content;
 
 /// Another member's merge or retention can delete an object during a check. So a flaw counts only
@@ -26,7 +29,6 @@ const DAMAGED_MAX: usize = 256;
 const LOOKS_MAX: usize = 8;
 /// An alert fires after three hours without a check.
 const INTERVAL_MAX: Duration = Duration::from_hours(1);
-const RETRY: Duration = Duration::from_secs(60);
 
 /// Rate-limits the traffic of checks and repairs, across histories and leader changes.
 pub(super) struct Pace {
@@ -48,6 +50,8 @@ impl Pace {
 /// The state of the checks while this member ships a history.
 pub(super) struct Checks {
     pub due: Instant,
+    full_due: Instant,
+    /// Whether the last full check has passed, and no flaw was found since.
     pub has_passed: bool,
     pub readings: Readings,
     /// The numbers of the records in the store. `None` until the newest is loaded.
@@ -65,7 +69,17 @@ pub(super) struct Checks {
 impl Checks {
     pub fn new(due: Instant) -> Self {
         let (has_passed, readings, records, snapshot, index, flaws, damaged) = Default::default();
-        Checks { due, has_passed, readings, records, snapshot, index, flaws, damaged }
+        Checks {
+            due,
+            full_due: due,
+            has_passed,
+            readings,
+            records,
+            snapshot,
+            index,
+            flaws,
+            damaged,
+        }
     }
 }
 
@@ -113,32 +127,41 @@ impl Shipper {
         if began < checks.due {
             return Ok(false);
         }
-        // The other members may have abandoned this history while this member was a follower. And a
+        // The other members may have left this history while this member was a follower. And a
         // history that the backlog does not continue lacks the newest state, even if a check
         // passes.
-        let Some(attached) =
-            self.shipping(id).filter(|it| it.confirmed.is_some() && self.can_continue())
-        else {
+        let current = || self.shipping(id).filter(|it| it.confirmed.is_some() && self.can_append());
+        let is_full = !checks.has_passed || began >= checks.full_due;
+        let now = self.source.now();
+        let is_complete = is_full
+            && current().is_some()
+            && self.source.catch_up().await
+            && !self.tap.backlog().has_unshipped();
+        let Some(attached) = current() else {
             checks.due = began + SECOND_LOOK;
             return Ok(false);
         };
-        checks.due = began + interval.min(RETRY);
+        checks.due = began + self.look_interval();
         pace.budget.earn(millis(began - std::mem::replace(&mut pace.earned, began)));
         let history = History { store: &self.retrying, id };
         self.load_record(history, checks).await?;
-        checks.has_passed = false;
+        checks.readings.append(&mut self.written.borrow_mut());
+        checks.has_passed &= !is_full;
         let mut suspect = None;
         for _ in 0..LOOKS_MAX {
-            match self.look(history, &attached, checks, &mut pace.budget).await {
-                Ok(None) => {}
-                Ok(Some(record)) => {
+            let budget = if is_full { &mut pace.budget } else { &mut Budget::new(0) };
+            match self.check_once(history, &attached, checks, budget).await {
+                Ok(Some(record)) if is_full => {
+                    let record = CheckRecord { complete_at: is_complete.then_some(now), ..record };
                     (checks.has_passed, pace.flaws_in_a_row) = (true, 0);
                     self.flawed_snapshot.set(None);
                     self.show_check(&record);
-                    checks.due = began + interval;
+                    checks.full_due = began + interval;
                     self.save_record(history, checks, record).await?;
                 }
+                Ok(_) => {}
                 Err(BackupError::Object(bad)) if suspect.as_ref() == Some(&bad) => {
+                    checks.has_passed = false;
                     self.heal(history, &attached, checks, &bad).await?;
                     pace.flaws_in_a_row += 1;
                     if pace.flaws_in_a_row > 2 {
@@ -152,14 +175,13 @@ impl Shipper {
                 }
                 Err(error) => return Err(error),
             }
-            checks.due = began + interval;
             return Ok(true);
         }
         Err(suspect.expect("each look has found a flaw").into())
     }
 
     /// Makes one attempt at a check. Returns `None` if the history has no snapshot yet.
-    async fn look(
+    async fn check_once(
         &self,
         history: History<'_>,
         attached: &Attached,
@@ -171,7 +193,7 @@ impl Shipper {
         let known = [checks.snapshot, attached.snapshot.map(|last| last.name), listed];
         checks.snapshot = known.into_iter().flatten().max_by_key(SnapshotName::rank);
         let Some(snapshot) = checks.snapshot else { return Ok(None) };
-        let (now, last) = (self.source.now(), attached.head.entry.index.max(checks.index));
+        let (now, last) = (self.source.now(), attached.head().entry.index.max(checks.index));
         let pass = Pass { history, snapshot, last, now, readings: &mut checks.readings, budget };
         let checksums_since = pass.run().await?;
         Ok(Some(CheckRecord {
@@ -179,6 +201,7 @@ impl Shipper {
             checksums_since,
             snapshot,
             index: last,
+            complete_at: None,
             flaws: checks.flaws,
             damaged: checks.damaged.clone(),
             clock: self.retention_clock(),
@@ -230,30 +253,27 @@ impl Shipper {
         }
         let is_at_an_end = match name {
             Some(Name::Origin) => true,
-            Some(Name::Log(name)) => history.newest_segment().await? <= Some(name),
+            Some(Name::Log(name)) => history.newest_object().await?.map(|it| it.0) <= Some(name),
             _ => false,
         };
+        checks.flaws = checks.flaws.saturating_add(1);
+        self.report_flaw(bad);
+        if name == Some(Name::Origin) && bad.flaw == Flaw::Missing {
+            return self.put_origin(attached).await;
+        }
         // The snapshot was already replaced, but a restore still prefers the flawed one, for
         // example after a wrong date.
         let was_tried = self.flawed_snapshot.replace(checks.snapshot) == checks.snapshot
             && attached.snapshot.is_some();
-        checks.flaws = checks.flaws.saturating_add(1);
-        self.report_flaw(bad);
-        match is_at_an_end || was_tried {
-            true => self.abandon(history.id),
-            false => self.note_snapshot(history.id, None),
+        self.note_snapshot(history.id, None);
+        if is_at_an_end || was_tried {
+            self.leave(history.id);
         }
         Ok(())
     }
 
     pub(super) fn report_flaw(&self, bad: &BadObject) {
         self.metrics.backup_flaws.increment(1);
-        tracing::error!(error = %bad, "the backup has a flaw; a new snapshot follows");
-    }
-
-    /// Makes the next round begin another history.
-    pub(super) fn abandon(&self, id: &HistoryId) {
-        self.abandoned.borrow_mut().insert(id.clone());
-        self.note_snapshot(id, None);
+        tracing::error!(error = %bad, "the backup has a flaw, which the member heals");
     }
 }

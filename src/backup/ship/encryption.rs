@@ -1,11 +1,11 @@
 //! Prevents a member without a public key from continuing an encrypted backup in plaintext.
 
-use quorate_core::backup::layout::{HistoryId, Name, PARTS, SNAPSHOTS};
+use quorate_core::backup::layout::{HistoryId, MERGED, Name, PARTS, SNAPSHOTS};
 
-use super::{Shipper, if_permitted};
-use crate::catalog::{self, History, if_sound};
+use super::{Attached, Shipper};
+use crate::catalog::{self, History, if_permitted, if_sound};
 use crate::error::BackupError;
-use crate::frame::Frame;
+use crate::frame::{Content, Frame};
 
 /// The maximum number of empty histories to walk through in search of an ancestor with content.
 const ANCESTORS_MAX: usize = 16;
@@ -17,9 +17,18 @@ impl Shipper {
     }
 
     /// Must be called before each upload of keys and values to the attached history.
-    pub(super) async fn guard_encryption(&self) -> Result<(), BackupError> {
+    pub(super) async fn prepare_upload(&self) -> Result<(), BackupError> {
         let Some(attached) = self.attached().filter(|it| !it.may_upload) else { return Ok(()) };
-        let verdict = self.guard_encryption_of(Some(&attached.id)).await;
+        let prepared = async {
+            self.guard_encryption_of(Some(&attached.id)).await?;
+            self.probe().await?;
+            // The member that wrote the record may have stopped before the origin.
+            if attached.tail.object.is_none() {
+                self.put_origin(&attached).await?;
+            }
+            Ok(())
+        };
+        let verdict = prepared.await;
         self.update(|now| match verdict {
             Ok(()) => now.may_upload |= now.id == attached.id,
             // The next round rereads the head, and frees the entries that members with the key have
@@ -27,6 +36,12 @@ impl Shipper {
             Err(_) => now.confirmed = None,
         });
         verdict
+    }
+
+    pub(super) async fn put_origin(&self, attached: &Attached) -> Result<(), BackupError> {
+        let Attached { id, origin, .. } = attached;
+        let object = self.encoder(id).header(Content::Origin(origin.clone()));
+        Ok(self.create(&*self.store, id, Name::Origin, object).await.map(drop)?)
     }
 
     /// Fails if this member would write plaintext to an encrypted history or to its successor. If
@@ -46,7 +61,14 @@ impl Shipper {
             let found = if self.is_own(&id) { Some(found?) } else { if_permitted(found)? };
             match found {
                 Some(Some(is_encrypted)) => self.is_encrypted.set(is_encrypted),
-                Some(None) => next = if_sound(history.origin().await)?.and_then(|it| it.parent),
+                Some(None) => {
+                    let register = self.read_records().await?.register;
+                    let all = register.histories();
+                    let at = all.iter().position(|it| *it.id == id);
+                    let origin = history.origin_or(at.and_then(|at| all[at].origin)).await?;
+                    let before = at.and_then(|at| Some(all[at.checked_sub(1)?].id.clone()));
+                    next = origin.and_then(|origin| origin.parent).or(before);
+                }
                 None => {
                     return Err(BackupError::Refused(format!(
                         "history {id} may be encrypted, and this member may not read it: give it the permission, a \
@@ -74,13 +96,21 @@ async fn ends_encrypted(history: History<'_>) -> Result<Option<bool>, BackupErro
         manifest = if_sound(history.manifest(name).await)?;
     }
     let mut found = manifest.as_ref().map(|manifest| manifest.key.is_some());
-    if found != Some(true)
-        && let Some(name) = history.newest_segment().await?
-        && let Some(object) = if_sound(history.get(Name::Log(name)).await)?
-        && let Ok([.., (segment, frame)]) = catalog::segments(history.id, name, object).as_deref()
-        && manifest.is_none_or(|manifest| manifest.point.index < segment.head.entry.index)
-    {
-        found = Some(frame.is_encrypted());
+    if found != Some(true) {
+        let merged = history.list(&[MERGED]).await?.0.segment_floor(u64::MAX);
+        // The last one may be a seal.
+        for (name, _) in history.segments_after(merged).await?.into_iter().rev().take(2) {
+            if let Some(object) = if_sound(history.get(Name::Log(name)).await)?
+                && let Ok([.., (segment, frame)]) =
+                    catalog::segments(history.id, name, object).as_deref()
+                && !segment.is_seal()
+            {
+                if manifest.is_none_or(|manifest| manifest.point.index < segment.head.entry.index) {
+                    found = Some(frame.is_encrypted());
+                }
+                break;
+            }
+        }
     }
     if found.is_none()
         && let Some((name, _)) = history.list(&[PARTS]).await?.0.parts.pop()

@@ -10,50 +10,63 @@
 //!
 //! | file | purpose |
 //! | --- | --- |
-//! | `attach.rs` | finds this cluster's history, or begins a new history |
+//! | `attach.rs` | finds this cluster's history, and follows its head |
+//! | `begin.rs` | begins a history, and closes earlier ones |
 //! | `segments.rs` | uploads entries as segments |
-//! | `upkeep.rs` | takes snapshots, merges segments, and runs checks, retention and rival detection, all in the background |
+//! | `upkeep.rs` | takes snapshots, merges segments, and runs checks, retention and the survey, all in the background |
 //! | `checks.rs` | checks the backup, and triggers the repair of flaws |
 //! | `retention.rs` | deletes expired objects |
-//! | `rivals.rs` | warns if another cluster with a common ancestor ships to this store |
+//! | `survey.rs` | reports other open histories |
 //! | `encryption.rs` | refuses to continue an encrypted backup in plaintext |
 //! | `snapshot.rs` | turns an engine's rows into the parts of a snapshot |
 //! | `tap.rs` | receives the entries from the applier |
 
 mod attach;
+mod begin;
 mod checks;
 mod encryption;
 mod retention;
-mod rivals;
 mod segments;
 mod snapshot;
+mod survey;
 mod tap;
 mod upkeep;
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
+use quorate_core::backup::backlog::Relation;
+use quorate_core::backup::check::Readings;
+use quorate_core::backup::choice::Description;
 use quorate_core::backup::clock::RetentionClock;
 use quorate_core::backup::digest::StateDigests;
-use quorate_core::backup::layout::{HistoryId, LogName, Name, SnapshotName};
+use quorate_core::backup::layout::{HistoryId, Name, SnapshotName};
+use quorate_core::backup::succession::{Log, Restored};
 use quorate_core::backup::upkeep::{LastSnapshot, Thresholds};
 use quorate_core::backup::{Head, Origin, UnixMs};
 use quorate_telemetry::metrics::Metrics;
 use tokio::sync::{Mutex, watch};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-pub use self::attach::{RESTORED_FILE, Restored};
+use self::begin::Readiness;
 pub use self::snapshot::{MEMORY_BYTES, SnapshotWriter, SpooledSnapshot};
 pub use self::tap::Tap;
+use crate::catalog::Tail;
 use crate::error::BackupError;
 use crate::frame::Encoder;
 use crate::keys::PublicKey;
-use crate::store::{Failure, Retrying, SharedStore, Store, StoreError};
+use crate::records::Records;
+use crate::store::{Retrying, SharedStore, Store, StoreError};
 
+/// The file in a restored member's directory that holds [`Restored`], until the cluster has a
+/// history.
+pub const RESTORED_FILE: &str = "backup-history.json";
+
+/// The longest time between two looks at the store, also in an idle cluster.
+const LOOK_MAX: Duration = Duration::from_secs(30);
 /// The minimum interval at which a follower polls the store.
 const POLL_MIN: Duration = Duration::from_secs(3);
 /// The minimum duration of a round. It bounds the request rate, whatever the store responds.
@@ -80,9 +93,19 @@ pub enum Role {
 /// The state after an entry, from which digests can be computed.
 pub struct StateAt {
     pub index: u64,
+    pub keys: u64,
     /// The approximate number of items that computing the digests reads.
     pub items: u64,
     pub digests: Box<dyn FnOnce() -> StateDigests>,
+}
+
+/// A member's cluster and engine.
+#[derive(Clone, Default)]
+pub struct About {
+    /// In the form of `--initial-cluster`.
+    pub members: String,
+    pub has_peers: bool,
+    pub compresses: bool,
 }
 
 /// What a shipper needs of its member.
@@ -97,6 +120,8 @@ pub trait Source {
 
     /// Returns the published state. Its last entry has already been pushed to the tap.
     fn state(&self) -> StateAt;
+
+    fn about(&self) -> About;
 
     /// Waits until this member has applied everything that was committed before the call. Returns
     /// false if no quorum confirms the commit index.
@@ -132,14 +157,24 @@ pub struct Options {
 struct Attached {
     id: HistoryId,
     origin: Origin,
-    head: Head,
-    /// A recent segment, at which listings start.
-    segment: Option<LogName>,
+    tail: Tail,
+    /// Whether this member appends no more, because of a flaw, a record or its own seal.
+    is_left: bool,
     /// Whether the encryption check has passed since another member could last have written.
     may_upload: bool,
     snapshot: Option<LastSnapshot>,
-    /// When `head` was last known to be current. `None` if it has to be read again.
+    /// When `tail` was last known to be current. `None` if it has to be read again.
     confirmed: Option<Instant>,
+}
+
+impl Attached {
+    fn head(&self) -> Head {
+        self.tail.end.head
+    }
+
+    fn has_ended(&self) -> bool {
+        self.is_left || self.tail.end.is_sealed
+    }
 }
 
 /// Uploads a member's entries and snapshots. Its loops share one thread, and hold no borrow across
@@ -157,9 +192,15 @@ pub struct Shipper {
     is_shipping: Cell<bool>,
     /// Whether the store has passed the probe for conditional puts.
     is_probed: Cell<bool>,
-    /// The history whose origin was put without a response. The put may still take effect, so the
-    /// retry uses the same ID.
-    unanswered: RefCell<Option<HistoryId>>,
+    /// The records at the last look.
+    records: RefCell<Records>,
+    /// The note of a restore, until the cluster has a history.
+    restored: RefCell<Option<Restored>>,
+    waiting: Cell<Option<begin::Waiting>>,
+    /// The open histories that the metrics describe.
+    shown_open: RefCell<Vec<(HistoryId, Description)>>,
+    /// The segments that this member has written since its last check, which need not read them.
+    written: RefCell<Readings>,
     /// The entry that the history must reach before a pending snapshot is uploaded.
     wanted_index: Cell<u64>,
     /// The time of the oldest write that was shipped but is not restorable, because the history has
@@ -167,8 +208,6 @@ pub struct Shipper {
     unprotected_since: Cell<Option<UnixMs>>,
     /// When a segment last included digests.
     digested: Cell<Option<Instant>>,
-    /// Histories with a flaw that no snapshot can repair.
-    abandoned: RefCell<BTreeSet<HistoryId>>,
     /// The snapshot that was newest when a check found a flaw. Cleared when a check passes.
     flawed_snapshot: Cell<Option<SnapshotName>>,
     /// Whether the backup was encrypted when this member last looked.
@@ -176,8 +215,6 @@ pub struct Shipper {
     /// The retention clock, and when it was last advanced.
     clock: Cell<Option<(RetentionClock, Instant)>>,
     seen_heads: RefCell<Vec<upkeep::SeenHead>>,
-    /// The time of the head when this member first found its history.
-    first_head: Cell<Option<UnixMs>>,
     /// Signals each change of `attached`, `is_shipping` and `is_probed`.
     changed: watch::Sender<()>,
     /// Held during a round, because the flush at shutdown runs rounds of its own.
@@ -193,6 +230,13 @@ struct Rounds {
     heads: Option<Vec<(HistoryId, Head)>>,
 }
 
+/// When the next round begins.
+enum Next {
+    AtOnce,
+    InTurn,
+    Later,
+}
+
 impl Shipper {
     pub fn new(
         source: Box<dyn Source>,
@@ -206,21 +250,23 @@ impl Shipper {
             tap,
             retrying: Retrying(store.clone()),
             store,
+            restored: RefCell::new(options.restored.clone()),
             options,
             metrics: Metrics::global(),
             attached: RefCell::new(None),
             is_shipping: Cell::new(false),
             is_probed: Cell::new(false),
-            unanswered: RefCell::new(None),
+            records: RefCell::default(),
+            waiting: Cell::new(None),
+            shown_open: RefCell::default(),
+            written: RefCell::default(),
             wanted_index: Cell::new(0),
             unprotected_since: Cell::new(None),
             digested: Cell::new(None),
-            abandoned: RefCell::default(),
             flawed_snapshot: Cell::new(None),
             is_encrypted: Cell::new(false),
             clock: Cell::new(None),
             seen_heads: RefCell::default(),
-            first_head: Cell::new(None),
             changed: watch::Sender::new(()),
             round: Mutex::new(()),
         }
@@ -229,7 +275,7 @@ impl Shipper {
     /// Ships until the future is dropped.
     pub async fn run(&self) {
         self.metrics.backup_enabled.set(1.0);
-        tokio::join!(biased; self.run_rounds(), self.run_upkeep(), self.run_gauges());
+        tokio::join!(biased; self.run_rounds(), self.run_upkeep(), self.run_survey(), self.run_gauges());
     }
 
     /// Ships the pending entries before the member stops. Never starts a new history, because its
@@ -237,31 +283,42 @@ impl Shipper {
     pub async fn flush(&self) {
         let _round = self.round.lock().await;
         while self.tap.backlog().is_due() && self.source.role() != Role::Diverged {
-            let shipped = match self.is_attached().await {
-                Ok(true) if self.can_continue() => self.ship_segment().await.map(drop),
-                Ok(_) => return,
-                Err(error) => Err(error),
+            let shipped = async {
+                let is_ready = self.is_at_head().await?
+                    || self.attach_to_best(&self.look().await?).await? && self.can_append();
+                Ok::<_, BackupError>(is_ready && self.ship_segment().await.map(|_| true)?)
             };
-            if let Err(error) = shipped {
-                return tracing::warn!(%error, "cannot ship the last writes to the backup");
+            match shipped.await {
+                Ok(true) => {}
+                Ok(false) => return,
+                Err(error) => {
+                    return tracing::warn!(%error, "cannot ship the last writes to the backup");
+                }
             }
         }
+    }
+
+    fn look_interval(&self) -> Duration {
+        self.options.check_interval.min(LOOK_MAX)
     }
 
     async fn run_rounds(&self) {
         let mut rounds = Rounds { stands_in: false, polled: Instant::now(), heads: None };
         let (mut failures, mut retry) = (Failures::new("ship to the backup"), FIRST_RETRY);
         loop {
-            // Upkeep also runs in an idle cluster, so the timeout lets a member notice that it has
-            // become the leader.
-            timeout(self.expiry_interval(), self.tap.wait(|| self.has_work())).await.ok();
+            // An idle member looks too, because another cluster may have taken its history.
+            let idle = self.look_interval().min(self.expiry_interval());
+            timeout(idle, self.tap.wait(|| self.has_work())).await.ok();
             let began = Instant::now();
             match self.one_round(&mut rounds).await {
-                Ok(has_more) => {
+                Ok(next) => {
                     failures.end();
                     retry = FIRST_RETRY;
-                    let pause = if has_more { ROUND_MIN } else { self.options.interval };
-                    self.pause_until(began + pause).await;
+                    match next {
+                        Next::AtOnce => self.pause_until(began + ROUND_MIN).await,
+                        Next::InTurn => self.pause_until(began + self.options.interval).await,
+                        Next::Later => sleep(POLL_MIN).await,
+                    }
                 }
                 Err(error) => {
                     failures.add(&error);
@@ -284,7 +341,7 @@ impl Shipper {
     /// Whether this member still has to start shipping, or a snapshot is waiting for its entry.
     /// Both also happen in an idle cluster.
     fn is_urgent(&self) -> bool {
-        let head = self.attached().map(|attached| attached.head.entry.index);
+        let head = self.attached().map(|attached| attached.head().entry.index);
         let has_not_begun = match self.is_shipping.get() {
             true => !self.is_confirmed() || !self.is_probed.get(),
             false => self.source.role() == Role::Leader,
@@ -296,8 +353,7 @@ impl Shipper {
         self.is_urgent() || self.tap.backlog().is_due() || self.unprotected_since.get().is_some()
     }
 
-    /// Returns whether the next round should follow at once.
-    async fn one_round(&self, rounds: &mut Rounds) -> Result<bool, BackupError> {
+    async fn one_round(&self, rounds: &mut Rounds) -> Result<Next, BackupError> {
         let _round = self.round.lock().await;
         let role = self.source.role();
         rounds.stands_in &= role == Role::Follower;
@@ -305,33 +361,33 @@ impl Shipper {
         let poll = POLL_MIN.max(3 * self.options.interval);
         if !self.is_shipping.get() {
             if rounds.polled.elapsed() < poll {
-                return Ok(false);
+                return Ok(Next::InTurn);
             }
             rounds.polled = Instant::now();
             rounds.stands_in = self.poll(&mut rounds.heads, poll).await? && role == Role::Follower;
-            if rounds.stands_in {
-                tracing::info!("the leader does not ship the backup, so this member does");
+            if !rounds.stands_in {
+                return Ok(Next::InTurn);
             }
-            return Ok(rounds.stands_in);
+            tracing::info!("the leader does not ship the backup, so this member does");
+            self.set_shipping(true);
         }
         rounds.heads = None;
-        if rounds.stands_in && rounds.polled.elapsed() >= 10 * poll {
-            rounds.polled = Instant::now();
-            if self.yield_to_twin().await? {
-                rounds.stands_in = false;
-                return Ok(false);
+        match self.attach_to_ship().await? {
+            Readiness::Again => return Ok(Next::InTurn),
+            Readiness::Deferred => return Ok(Next::Later),
+            Readiness::Joined if std::mem::take(&mut rounds.stands_in) => {
+                self.set_shipping(false);
+                return Ok(Next::InTurn);
             }
-        }
-        if !self.attach_to_ship().await? {
-            return Ok(false);
+            Readiness::Ready | Readiness::Joined => {}
         }
         let shipped = self.ship_segment().await?;
         rounds.stands_in &= shipped != segments::Shipped::ByAnother;
-        Ok(shipped != segments::Shipped::All)
+        Ok(if shipped == segments::Shipped::All { Next::InTurn } else { Next::AtOnce })
     }
 
-    /// Polls the store as a follower. Returns whether the backup has stalled while writes are
-    /// waiting.
+    /// Polls the store as a follower. Returns whether the backup has stalled, although writes are
+    /// waiting or the cluster has lost its history.
     async fn poll(
         &self,
         seen: &mut Option<Vec<(HistoryId, Head)>>,
@@ -344,20 +400,38 @@ impl Shipper {
             let age = oldest.map(|time| self.source.now().abs_diff(time));
             age.is_some_and(|age| u128::from(age) >= patience.as_millis())
         };
-        if self.follow_head().await? && !is_overdue() && self.unprotected_since.get().is_none() {
+        let relation = self.follow_head().await?;
+        if relation == Some(Relation::Same)
+            && !is_overdue()
+            && self.unprotected_since.get().is_none()
+        {
             return Ok(false);
         }
-        let candidates = self.candidates().await?;
-        self.attach_to_best(&candidates).await?;
-        *seen = Some(candidates.into_iter().map(|found| (found.id, found.head)).collect());
+        let look = self.look().await?;
+        // A head that is ahead of this member's log may be the work of its leader.
+        if relation == Some(Relation::Ahead) && !self.source.catch_up().await {
+            return Ok(false);
+        }
+        let has_history = self.attach_to_best(&look).await?
+            && self.attached().is_some_and(|attached| !attached.has_ended());
+        let is_lost =
+            !has_history && self.attached().is_some() && relation != Some(Relation::Forgotten);
+        // Another cluster's heads may move for ever.
+        let backlog = self.tap.backlog();
+        let own = look.found.into_iter().filter(|it| {
+            it.has_own_cluster_id && backlog.relation(it.end.head.entry) == Relation::Same
+        });
+        *seen = Some(own.map(|found| (found.id, found.end.head)).collect());
+        drop(backlog);
         let unprotected = self.unprotected_since.get().map(|time| self.source.now().abs_diff(time));
-        Ok(*seen == before && (is_overdue() || unprotected > Some(FIRST_SNAPSHOT_MS)))
+        Ok(*seen == before && (is_lost || is_overdue() || unprotected > Some(FIRST_SNAPSHOT_MS)))
     }
 
     fn set_shipping(&self, is_shipping: bool) {
         if self.is_shipping.replace(is_shipping) != is_shipping {
             self.metrics.backup_shipping.set(f64::from(u8::from(is_shipping)));
-            self.metrics.backup_rivals.set(0.0);
+            self.show_open(0, Vec::new());
+            self.waiting.set(None);
             self.update(|attached| (attached.confirmed, attached.may_upload) = (None, false));
         }
     }
@@ -370,27 +444,33 @@ impl Shipper {
         self.attached.borrow().as_ref().is_some_and(|attached| attached.id == *id)
     }
 
-    fn is_abandoned(&self, id: &HistoryId) -> bool {
-        self.abandoned.borrow().contains(id)
+    /// Whether this member has lately seen the head of a history that goes on.
+    fn is_confirmed(&self) -> bool {
+        let is_recent = |at: Instant| at.elapsed() < self.look_interval();
+        self.attached().is_some_and(|it| it.confirmed.is_some_and(is_recent) && !it.has_ended())
     }
 
-    /// Whether this member knows the head of a history that it may continue.
-    fn is_confirmed(&self) -> bool {
-        self.attached().is_some_and(|it| it.confirmed.is_some() && !self.is_abandoned(&it.id))
+    /// Makes the next round begin another history, if `id` is the attached one.
+    fn leave(&self, id: &HistoryId) {
+        self.update(|attached| attached.is_left |= attached.id == *id);
+        self.tap.wake();
     }
 
     /// Applies `change` to the attached history's state, and frees the backlog up to its head.
     fn update(&self, change: impl FnOnce(&mut Attached)) {
         if let Some(attached) = &mut *self.attached.borrow_mut() {
             change(attached);
-            self.note_head(&attached.id, attached.head.entry.index);
+            let head = attached.head();
+            self.note_head(&attached.id, head.entry.index);
             let mut backlog = self.tap.backlog();
             let oldest = backlog.oldest_write();
-            let shipped = backlog.release(attached.head.entry.index);
+            let shipped = backlog.release(head.entry.index);
             drop(backlog);
             drop(shipped);
-            let since = self.unprotected_since.get().or(oldest).or(Some(attached.head.time));
+            let since = self.unprotected_since.get().or(oldest).or(Some(head.time));
             self.unprotected_since.set(since.filter(|_| attached.snapshot.is_none()));
+            let restorable = attached.snapshot.map_or(0, |_| head.time);
+            self.metrics.backup_restorable.set(restorable as f64 / 1000.0);
             if let Some(snapshot) = attached.snapshot {
                 self.metrics.backup_last_snapshot.set(snapshot.name.point.time as f64 / 1000.0);
             }
@@ -439,24 +519,6 @@ impl Shipper {
 
 fn millis(time: Duration) -> i64 {
     time.as_millis().try_into().unwrap_or(i64::MAX)
-}
-
-/// Maps a permission error to `None`, because another user's history must not stop this member's
-/// backup.
-fn if_permitted<T>(read: Result<T, BackupError>) -> Result<Option<T>, BackupError> {
-    match read {
-        Err(BackupError::Store(error)) if error.kind == Failure::Denied => Ok(None),
-        read => read.map(Some),
-    }
-}
-
-/// Returns the error for a put that was refused although the object does not exist. S3 does this
-/// while another put of that name is in flight. If it persists, nothing is shipped.
-fn refused_in_vain(name: &str) -> BackupError {
-    StoreError::transient(format!(
-        "cannot write {name}: it is refused as existing, and is not there"
-    ))
-    .into()
 }
 
 /// Counts the failures of a background task, and logs them at a limited rate.

@@ -2,12 +2,12 @@
 
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::clock::{ClockRecord, RetentionClock};
-use quorate_core::backup::layout::{CHECKS, CLOCKS, Name, SnapshotName};
-use quorate_core::backup::upkeep::{Inventory, expired_histories};
+use quorate_core::backup::layout::{CHECKS, CLOCKS, Name, PARTS, SNAPSHOTS, SnapshotName};
+use quorate_core::backup::upkeep::Inventory;
 use tokio::time::Instant;
 
-use super::{Shipper, if_permitted, millis};
-use crate::catalog::{self, History, if_sound};
+use super::{Shipper, millis};
+use crate::catalog::{History, if_sound};
 use crate::check::{self, bad_part};
 use crate::error::BackupError;
 use crate::frame::Content;
@@ -61,7 +61,7 @@ impl Shipper {
         history: History<'_>,
         numbers: &mut Vec<u64>,
     ) -> Result<(), BackupError> {
-        self.guard_encryption().await?;
+        self.prepare_upload().await?;
         let record = ClockRecord { time: self.source.now(), clock: self.retention_clock() };
         self.replace_record(history, numbers, Name::Clock, Content::Clock(record)).await
     }
@@ -78,6 +78,28 @@ impl Shipper {
         trusted.saturating_sub(retention_ms)
     }
 
+    /// Returns the newest intact snapshot that is older than `cutoff`, and removes the flawed ones
+    /// after it from `inventory`.
+    async fn intact_base(
+        &self,
+        history: History<'_>,
+        inventory: &mut Inventory,
+        cutoff: UnixMs,
+        damaged: &[SnapshotName],
+    ) -> Result<Option<SnapshotName>, BackupError> {
+        while let Some(base) = inventory.base(cutoff) {
+            let manifest = if_sound(history.manifest(base).await)?;
+            if manifest.is_some_and(|manifest| bad_part(&manifest, inventory).is_none())
+                && self.flawed_snapshot.get() != Some(base)
+                && !damaged.contains(&base)
+            {
+                return Ok(Some(base));
+            }
+            inventory.snapshots.retain(|name| *name != base);
+        }
+        Ok(None)
+    }
+
     /// Deletes the expired objects of this member's history. Segments after entry `settled` are
     /// kept.
     pub(super) async fn expire_objects(
@@ -88,17 +110,8 @@ impl Shipper {
         settled: u64,
         damaged: &[SnapshotName],
     ) -> Result<(), BackupError> {
-        // The objects before a snapshot are deleted only if that snapshot is intact.
-        let base = loop {
-            let Some(base) = inventory.base(cutoff) else { return Ok(()) };
-            let manifest = if_sound(history.manifest(base).await)?;
-            if manifest.is_some_and(|manifest| bad_part(&manifest, &inventory).is_none())
-                && self.flawed_snapshot.get() != Some(base)
-                && !damaged.contains(&base)
-            {
-                break base;
-            }
-            inventory.snapshots.retain(|name| *name != base);
+        let Some(base) = self.intact_base(history, &mut inventory, cutoff, damaged).await? else {
+            return Ok(());
         };
         let mut expired = inventory.expired(cutoff);
         // A recent segment is never deleted, whatever the date, so that its name cannot be reused.
@@ -115,28 +128,38 @@ impl Shipper {
         self.delete(history.id, &expired).await
     }
 
-    /// Deletes the expired histories that `own` has replaced.
+    /// Deletes the ancestors of `own` that precede a snapshot which is older than `cutoff`. Their
+    /// seals stay, so that no stale member appends to them.
     pub(super) async fn expire_histories(
         &self,
         own: History<'_>,
         cutoff: UnixMs,
+        damaged: &[SnapshotName],
     ) -> Result<(), BackupError> {
-        let mut spans = Vec::new();
-        for id in catalog::histories(own.store).await? {
-            let history = History { store: own.store, id: &id };
-            let read = async { history.span(&history.list_for_reading().await?.0).await };
-            spans.extend(if_permitted(read.await)?.flatten());
+        let register = self.read_records().await?.register;
+        let (mut later, mut is_expired, mut expired) = (own.id, false, Vec::new());
+        for id in register.ancestors(own.id) {
+            if !is_expired {
+                let later = History { id: std::mem::replace(&mut later, id), ..own };
+                let mut listed = later.list(&[SNAPSHOTS, PARTS]).await?.0;
+                is_expired = self.intact_base(later, &mut listed, cutoff, damaged).await?.is_some();
+            }
+            if is_expired {
+                let mut listed = History { id, ..own }.list_all().await?.0;
+                listed.log.pop();
+                let names = listed.content();
+                // The oldest are deleted first, so the earlier ones are gone too.
+                if names.is_empty() && !listed.has_origin {
+                    break;
+                }
+                expired.push((id, names));
+            }
         }
-        for span in expired_histories(&spans, own.id, cutoff) {
-            let names = History { store: own.store, id: &span.id }.list_all().await?.0.content();
-            tracing::info!(
-                history = %span.id,
-                objects = names.len() + 1,
-                ended = rfc3339(span.last.time),
-                "deleting an expired history of the backup"
-            );
-            self.delete(&span.id, &names).await?;
-            self.delete(&span.id, &[Name::Origin]).await?;
+        for (id, names) in expired.into_iter().rev() {
+            let objects = names.len() + 1;
+            tracing::info!(history = %id, objects, "deleting an expired history of the backup");
+            self.delete(id, &names).await?;
+            self.delete(id, &[Name::Origin]).await?;
         }
         Ok(())
     }

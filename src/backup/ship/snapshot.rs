@@ -116,6 +116,8 @@ impl SnapshotWriter {
             engine: engine.to_owned(),
             ttl_min,
             key: self.encoder.key.as_ref().map(ToString::to_string),
+            compresses: false,
+            members: String::new(),
         };
         Ok(SpooledSnapshot { manifest, writer: self })
     }

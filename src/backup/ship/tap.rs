@@ -6,8 +6,12 @@
 use parking_lot::{Mutex, MutexGuard};
 use quorate_core::apply::StateMachine;
 use quorate_core::backup::UnixMs;
-use quorate_core::backup::backlog::{AppliedEntry, Backlog};
+use quorate_core::backup::backlog::{Anchor, AppliedEntry, Backlog};
+use quorate_core::types::Uptime;
 use tokio::sync::Notify;
+
+/// An entry's time counts as exact if it can be late by no more than this.
+const EXACT_MS: u64 = 3000;
 
 pub struct Tap {
     backlog: Mutex<Backlog>,
@@ -15,12 +19,38 @@ pub struct Tap {
     stirred: Notify,
     /// Whether the member started with existing data.
     pub(super) has_past: bool,
+    /// See [`Tap::caught_up`].
+    caught_up: Mutex<Option<(u64, Uptime)>>,
 }
 
 impl Tap {
     pub fn new(backlog: Backlog) -> Self {
         let has_past = backlog.newest().entry.index > 0;
-        Tap { backlog: Mutex::new(backlog), stirred: Notify::new(), has_past }
+        let caught_up = Mutex::new(None);
+        Tap { backlog: Mutex::new(backlog), stirred: Notify::new(), has_past, caught_up }
+    }
+
+    /// Notes that the member has applied all that was committed at the time `asked`, by which it had
+    /// seen this many changes of its leader.
+    pub fn caught_up(&self, leader_changes: u64, asked: Uptime) {
+        *self.caught_up.lock() = Some((leader_changes, asked));
+    }
+
+    /// Whether an entry that is applied `now` was committed just before. `None` until the member has
+    /// caught up with its current leader.
+    pub fn is_current(&self, leader_changes: u64, now: Uptime) -> Option<bool> {
+        let (_, asked) = self.caught_up.lock().filter(|(seen, _)| *seen == leader_changes)?;
+        Some(now.0.saturating_sub(asked.0) <= EXACT_MS)
+    }
+
+    /// See [`Backlog::anchor`].
+    pub fn anchor(&self, index: u64, term: u64) -> Anchor {
+        self.backlog().anchor(index, term)
+    }
+
+    /// Drops the entries, so that the backup needs a new snapshot.
+    pub fn break_off(&self) {
+        self.backlog().evict_all();
     }
 
     /// Appends the entries that were just applied. Call this before their state is published.

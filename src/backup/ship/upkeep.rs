@@ -16,12 +16,12 @@ use futures_util::{StreamExt, stream};
 use quorate_core::backup::check::Reading;
 use quorate_core::backup::layout::{HistoryId, LogName, MERGED, Name};
 use quorate_core::backup::upkeep::{Inventory, LastSnapshot};
-use quorate_core::backup::{Cause, EntryId, UnixMs};
+use quorate_core::backup::{EntryId, UnixMs};
 use tokio::time::{Instant, timeout_at};
 
 use super::checks::{Checks, Pace};
-use super::{Attached, Failures, Shipper, SnapshotWriter, millis};
-use crate::catalog::{self, History};
+use super::{About, Attached, Failures, Shipper, SnapshotWriter, millis};
+use crate::catalog::{self, History, if_sound};
 use crate::check::list_log;
 use crate::error::{BackupError, Flaw};
 use crate::frame::{Content, Manifest};
@@ -47,7 +47,6 @@ struct Upkeep {
     expire_at: Instant,
     /// The numbers of the retention clock's records. `None` until the newest is loaded.
     clocks: Option<Vec<u64>>,
-    rivals_at: Instant,
     checks: Checks,
     /// The listings for merges begin after this entry.
     floor: Option<u64>,
@@ -79,7 +78,7 @@ impl Shipper {
     /// Returns the attached history, if it is `id` and this member is shipping it.
     pub(super) fn shipping(&self, id: &HistoryId) -> Option<Attached> {
         self.attached().filter(|attached| {
-            self.is_shipping.get() && attached.id == *id && !self.is_abandoned(id)
+            self.is_shipping.get() && attached.id == *id && !attached.has_ended()
         })
     }
 
@@ -90,7 +89,6 @@ impl Shipper {
             Failures::new("check the backup"),
             Failures::new("take a snapshot for the backup"),
             Failures::new("merge segments of the backup"),
-            Failures::new("look for other clusters in the backup"),
         ];
         let mut pace = Pace::new(self.options.check_bytes);
         let mut upkeep: Option<Upkeep> = None;
@@ -98,7 +96,7 @@ impl Shipper {
             let now = Instant::now();
             let is_ready = self.is_shipping.get() && self.is_probed.get();
             let Some(Attached { id, .. }) =
-                self.attached().filter(|it| is_ready && !self.is_abandoned(&it.id))
+                self.attached().filter(|it| is_ready && !it.has_ended())
             else {
                 upkeep = None;
                 changed.changed().await.expect("the shipper has the sender");
@@ -114,7 +112,6 @@ impl Shipper {
                 // has passed.
                 expire_at: now,
                 clocks: None,
-                rivals_at: now,
                 merge_at: now + self.merge_interval(),
                 listed: 0,
                 settled: 0,
@@ -129,7 +126,6 @@ impl Shipper {
                 self.check_if_due(&upkeep.id, &mut upkeep.checks, &mut pace).await,
                 self.snapshot_if_due(upkeep).await,
                 self.merge_if_due(upkeep).await,
-                self.look_for_rivals(&upkeep.id, &mut upkeep.rivals_at).await,
             ];
             for (result, failures) in results.iter().zip(&mut failures) {
                 match result {
@@ -142,7 +138,7 @@ impl Shipper {
             let retry = is_owed.then_some(upkeep.snapshot_at);
             let next =
                 retry.unwrap_or(upkeep.expire_at).min(upkeep.expire_at).min(upkeep.checks.due);
-            timeout_at(next.min(upkeep.rivals_at), changed.changed()).await.ok();
+            timeout_at(next, changed.changed()).await.ok();
         }
     }
 
@@ -182,11 +178,11 @@ impl Shipper {
                 self.note_snapshot(&upkeep.id, snapshot);
                 upkeep.knows_snapshot = true;
             }
-            let Some(Attached { head, snapshot, .. }) = self.shipping(&upkeep.id) else {
+            let Some(Attached { tail, snapshot, .. }) = self.shipping(&upkeep.id) else {
                 return Ok(false);
             };
             let is_outdated = |last: LastSnapshot| {
-                last.is_outdated(&head, self.retention_ms(), self.options.thresholds)
+                last.is_outdated(&tail.end.head, self.retention_ms(), self.options.thresholds)
             };
             if upkeep.damaged.len() == upkeep.bypassed && !snapshot.is_none_or(is_outdated) {
                 return Ok(false);
@@ -221,13 +217,14 @@ impl Shipper {
     /// Takes and uploads a snapshot. Returns false if this member has stopped shipping the history
     /// in the meantime.
     async fn take_snapshot(&self, id: &HistoryId) -> Result<bool, BackupError> {
-        self.guard_encryption().await?;
+        self.prepare_upload().await?;
         let (began, encoder) = (Instant::now(), self.encoder(id));
-        let Some(Attached { head, .. }) = self.shipping(id) else { return Ok(false) };
+        let Some(head) = self.shipping(id).map(|it| it.head()) else { return Ok(false) };
         let part_bytes = self.options.thresholds.object_bytes;
         let writer = SnapshotWriter::new(encoder.clone(), self.source.random(), part_bytes);
         let spooled = self.source.snapshot(writer).await.map_err(BackupError::Refused)?;
-        let manifest = Manifest { log_bytes: head.log_bytes, ..spooled.manifest.clone() };
+        let (About { members, compresses, .. }, log_bytes) = (self.source.about(), head.log_bytes);
+        let manifest = Manifest { log_bytes, members, compresses, ..spooled.manifest.clone() };
         let name = manifest.name();
 
         // The upload waits until the history reaches the snapshot's entry. Before that, another
@@ -235,7 +232,7 @@ impl Shipper {
         self.wanted_index.set(name.point.index);
         self.tap.wake();
         let mut changed = self.changed.subscribe();
-        while self.shipping(id).is_some_and(|it| it.head.entry.index < name.point.index) {
+        while self.shipping(id).is_some_and(|it| it.head().entry.index < name.point.index) {
             changed.changed().await.expect("the shipper has the sender");
         }
         self.wanted_index.set(0);
@@ -271,9 +268,6 @@ impl Shipper {
         }
         upkeep.merge_at = Instant::now() + self.merge_interval();
         let history = History { store: &self.retrying, id: &upkeep.id };
-        if !self.has_origin(history).await? {
-            return Ok(false);
-        }
         let floor = match upkeep.floor {
             Some(floor) => floor,
             None => history.list(&[MERGED]).await?.0.segment_floor(u64::MAX),
@@ -282,7 +276,7 @@ impl Shipper {
         upkeep.merge_at = Instant::now() + self.merge_interval();
         let newest = inventory.log.last().map_or(0, |(name, _)| name.first);
         upkeep.settled = std::mem::replace(&mut upkeep.listed, newest);
-        self.finish_merges(history, &inventory).await?;
+        self.finish_merges(history, &inventory, &mut upkeep.damaged).await?;
         upkeep.floor = Some(inventory.segment_floor(u64::MAX));
         while let Some(run) = inventory.next_merge(&upkeep.damaged, self.options.thresholds)
             && run.iter().all(|name| name.first <= upkeep.settled)
@@ -304,23 +298,42 @@ impl Shipper {
     }
 
     /// Deletes the sources of interrupted merges. If the merged object is bad, deletes that
-    /// instead.
+    /// instead, but only if its sources have all its entries.
     async fn finish_merges(
         &self,
         history: History<'_>,
         inventory: &Inventory,
+        damaged: &mut BTreeSet<LogName>,
     ) -> Result<(), BackupError> {
         let copy_of = |source: &LogName| inventory.log_after(source.first - 1)[0].0;
         for sources in inventory.superseded.chunk_by(|a, b| copy_of(a) == copy_of(b)) {
             let copy = copy_of(&sources[0]);
-            if let Err(error) = history.last_segment(copy).await {
-                if matches!(error, BackupError::Object(_)) {
-                    self.delete(history.id, &[Name::Log(copy)]).await?;
-                }
-                return Err(error);
+            if damaged.contains(&copy) {
+                continue;
             }
-            let sources: Vec<Name> = sources.iter().map(|name| Name::Log(*name)).collect();
-            self.delete(history.id, &sources).await?;
+            let bad = match history.last_segment(copy).await {
+                Ok(_) => {
+                    let sources: Vec<Name> = sources.iter().map(|name| Name::Log(*name)).collect();
+                    self.delete(history.id, &sources).await?;
+                    continue;
+                }
+                Err(BackupError::Object(bad)) if bad.flaw != Flaw::Missing => bad,
+                Err(error) => return Err(error),
+            };
+            let mut reached = copy.first - 1;
+            for source in sources {
+                let last = if_sound(history.last_segment(*source).await)?;
+                if let Some(last) = last.filter(|_| source.first - 1 <= reached) {
+                    reached = reached.max(last.head.entry.index);
+                }
+            }
+            if reached >= copy.last {
+                self.delete(history.id, &[Name::Log(copy)]).await?;
+            } else {
+                damaged.insert(copy);
+                self.report_flaw(&bad);
+            }
+            return Err(bad.into());
         }
         Ok(())
     }
@@ -376,23 +389,6 @@ impl Shipper {
         Ok((merged, Reading { bytes, time: self.source.now(), entries: start.zip(end) }))
     }
 
-    /// Returns whether the origin is intact. If somebody has deleted the history, the next round
-    /// starts a new one.
-    async fn has_origin(&self, history: History<'_>) -> Result<bool, BackupError> {
-        match history.origin().await {
-            Err(BackupError::Object(bad)) => {
-                // If the store keeps corrupting origins, the rate-limited checks deal with it.
-                let is_rare = self.abandoned.borrow().len() < 3;
-                if is_rare && self.shipping(history.id).is_some_and(|it| it.confirmed.is_some()) {
-                    self.report_flaw(&bad);
-                    self.abandon(history.id);
-                }
-                Ok(false)
-            }
-            read => read.map(|_| true),
-        }
-    }
-
     async fn expire_if_due(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
         if Instant::now() < upkeep.expire_at {
             return Ok(false);
@@ -407,23 +403,19 @@ impl Shipper {
         // fail.
         let expired = self.expire(upkeep).await;
         let history = History { store: &self.retrying, id: &upkeep.id };
-        let saved = match self.shipping(&upkeep.id).is_some() && !matches!(expired, Ok(false)) {
+        let saved = match self.shipping(&upkeep.id).is_some() {
             true => self.save_clock(history, &mut clocks).await,
             false => Ok(()),
         };
         upkeep.clocks = Some(clocks);
-        saved.and(expired)
+        saved.and(expired).map(|()| true)
     }
 
-    /// Deletes what has expired. Returns false if the history is gone.
-    async fn expire(&self, upkeep: &mut Upkeep) -> Result<bool, BackupError> {
-        let Some(retention) = self.retention_ms() else { return Ok(true) };
+    async fn expire(&self, upkeep: &mut Upkeep) -> Result<(), BackupError> {
+        let Some(retention) = self.retention_ms() else { return Ok(()) };
         let history = History { store: &self.retrying, id: &upkeep.id };
         self.load_record(history, &mut upkeep.checks).await?;
         let (mut inventory, _) = history.list_for_reading().await?;
-        if !inventory.has_origin {
-            return Ok(false);
-        }
         let cutoff = self.cutoff(retention);
         // The full listing is made only if needed, because a versioned bucket is slow to list the
         // names that merges deleted.
@@ -433,12 +425,10 @@ impl Shipper {
         let settled = upkeep.settled.max(self.settled(&upkeep.id));
         self.expire_objects(history, inventory, cutoff, settled, &upkeep.checks.damaged).await?;
         // Until a flaw is repaired, an earlier history may be the only one that can be restored.
-        if self.shipping(&upkeep.id).is_some_and(|it| it.origin.cause == Cause::Gap)
-            && self.flawed_snapshot.get().is_none()
-        {
-            self.expire_histories(history, cutoff).await?;
+        if self.shipping(&upkeep.id).is_some() && self.flawed_snapshot.get().is_none() {
+            self.expire_histories(history, cutoff, &upkeep.checks.damaged).await?;
         }
-        Ok(true)
+        Ok(())
     }
 
     /// Deletes the snapshots among `names` before the others.

@@ -40,6 +40,7 @@ impl Bucket {
             shown: format!("{scheme}://{bucket}/{prefix}").trim_end_matches('/').to_owned(),
             proxy,
             overwrites: settings.unsafe_overwrite,
+            is_directory: false,
         };
         Ok(Bucket { objects, pages: Box::new(client), without_bulk_delete: None })
     }
@@ -156,13 +157,51 @@ mod tests {
     }
 
     /// Replies to one request, and returns its first line.
-    fn reply_once(server: &TcpListener, body: &str) -> String {
+    fn reply_once(server: &TcpListener, status: &str, body: &str) -> String {
         let (mut connection, _) = server.accept().unwrap();
         let lines = BufReader::new(&connection).lines().map(Result::unwrap);
         let mut head: Vec<String> = lines.take_while(|line| !line.is_empty()).collect();
-        let length = body.len();
-        write!(connection, "HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}").unwrap();
+        let headers = format!("Connection: close\r\nContent-Length: {}", body.len());
+        write!(connection, "HTTP/1.1 {status}\r\n{headers}\r\n\r\n{body}").unwrap();
         head.remove(0)
+    }
+
+    /// A bucket of S3 whose server has this one reply.
+    fn replying(status: &'static str, body: &str) -> Bucket {
+        let (server, body) = (TcpListener::bind("127.0.0.1:0").unwrap(), body.to_owned());
+        let endpoint = Some(format!("http://{}", server.local_addr().unwrap()));
+        std::thread::spawn(move || reply_once(&server, status, &body));
+        let settings = Settings { bucket: "b".to_owned(), endpoint, ..Settings::default() };
+        s3::open(&settings, &|name| name.contains("ACCESS_KEY").then(|| "static".to_owned()))
+            .unwrap()
+    }
+
+    #[tokio::test]
+    async fn only_the_word_of_the_store_makes_an_object_missing() {
+        let get = async |body: &str| replying("404 Not Found", body).get("a").await;
+        assert_eq!(get("<Error><Code>NoSuchKey</Code></Error>").await.unwrap(), None);
+        assert_eq!(get("404 page not found").await.unwrap_err().kind, Failure::Transient);
+        let no_bucket = get("<Error><Code>NoSuchBucket</Code></Error>").await;
+        assert_eq!(no_bucket.unwrap_err().kind, Failure::Lasting);
+    }
+
+    #[tokio::test]
+    async fn a_cut_listing_or_a_page_of_a_proxy_is_an_error() {
+        let list = async |body: &str| replying("200 OK", body).list("").await;
+        let page =
+            |cut| format!("<ListBucketResult><IsTruncated>{cut}</IsTruncated></ListBucketResult>");
+        assert!(list(&page(false)).await.unwrap().objects.is_empty());
+        assert!(list(&page(true)).await.unwrap_err().text.contains("has cut its listing"));
+        assert!(list("<html>Log in</html>").await.unwrap_err().text.contains("is no listing"));
+    }
+
+    #[tokio::test]
+    async fn a_refusal_names_its_remedy() {
+        let put = replying("501 Not Implemented", "").create("a", Bytes::new()).await;
+        assert!(put.unwrap_err().text.contains("unsafe-overwrite=true"));
+        let denied = "<Error><Code>AccessDenied</Code></Error>";
+        let read = replying("403 Forbidden", denied).get("a").await;
+        assert!(read.unwrap_err().text.contains("s3:ListBucket"));
     }
 
     #[tokio::test]
@@ -186,7 +225,7 @@ mod tests {
         };
         let key = |name: &str| (name == "AZURE_STORAGE_KEY").then(|| "a2V5".to_owned());
         let bucket = azure::open(&settings, &key).unwrap();
-        let request = std::thread::spawn(move || reply_once(&server, &page));
+        let request = std::thread::spawn(move || reply_once(&server, "200 OK", &page));
         assert_eq!(bucket.list_after("log", "2").await.unwrap(), [("3".to_owned(), 7)]);
         let request = request.join().unwrap();
         assert!(request.contains("startFrom=log%2F2"), "{request}");

@@ -4,11 +4,14 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt};
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bytes::Bytes;
 use engine_shared::files::free_bytes;
 use object_store::local::LocalFileSystem;
+use tokio::sync::Semaphore;
 
 use super::names::readable;
 use super::objects::Objects;
@@ -16,18 +19,67 @@ use super::{Failure, Listing, Store, StoreError};
 
 /// The free space to leave when the backup shares a disk with the member.
 const FREE_BYTES_MIN: u64 = 1 << 30;
+/// The timeout of a request. One second is added for every `SLOWEST_WRITE` bytes of a put, and for
+/// every `SLOWEST_DELETE` names.
+const TIMEOUT: Duration = Duration::from_secs(30);
+const SLOWEST_WRITE: usize = 100_000;
+const SLOWEST_DELETE: usize = 10;
+/// The number of requests at a time, including those that have timed out and still hang.
+const REQUESTS_MAX: usize = 32;
 
 /// The directory may be absent, or be a network mount that hangs. So each request opens it afresh
-/// on a blocking thread. There is no timeout, because abandoned threads would pile up.
+/// on a blocking thread.
 #[derive(Clone)]
 pub(super) struct Directory {
     root: PathBuf,
     data_dir: Option<PathBuf>,
+    timeout: Duration,
+    requests: Arc<Semaphore>,
 }
 
 impl Directory {
     pub fn new(root: &Path, data_dir: Option<&Path>) -> Self {
-        Directory { root: root.to_owned(), data_dir: data_dir.map(Path::to_owned) }
+        let (root, data_dir) = (root.to_owned(), data_dir.map(Path::to_owned));
+        Directory {
+            root,
+            data_dir,
+            timeout: TIMEOUT,
+            requests: Semaphore::new(REQUESTS_MAX).into(),
+        }
+    }
+
+    /// Runs a request with the timeout and `more_s` seconds. A call to the file system cannot be
+    /// cancelled, so the request goes on in its own task.
+    async fn timed<T: Send + 'static>(
+        &self,
+        more_s: usize,
+        request: impl Future<Output = Result<T, StoreError>> + Send + 'static,
+    ) -> Result<T, StoreError> {
+        let limit = self.timeout + Duration::from_secs(more_s as u64);
+        let in_turn = async {
+            let turn = self.requests.clone().acquire_owned().await;
+            tokio::spawn(async move { (request.await, turn) }).await
+        };
+        match tokio::time::timeout(limit, in_turn).await {
+            Ok(Ok((result, _))) => result,
+            _ => Err(StoreError::transient(format!(
+                "directory {}: no answer in {limit:?}; check its mount",
+                self.root.display()
+            ))),
+        }
+    }
+
+    async fn listing(&self, folder: &str) -> Result<Listing, StoreError> {
+        let (objects, dir) = (self.open(None).await?, self.root.join(folder));
+        let listed = tokio::task::spawn_blocking(move || read_folder(&dir)).await;
+        listed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
+            let text = objects.cannot("list", folder, &error.to_string());
+            if error.kind() != io::ErrorKind::PermissionDenied {
+                return StoreError::transient(text);
+            }
+            let text = format!("{text}; all members and the tools need the same numeric user ID");
+            StoreError { text, kind: Failure::Denied }
+        })
     }
 
     /// Opens the directory for one request. For a put, `writing` is the object's name and size.
@@ -44,7 +96,14 @@ impl Directory {
             Ok(client) => {
                 let client = Box::new(client.with_fsync(true).with_automatic_cleanup(true));
                 let prefix = Default::default();
-                Ok(Objects { client, prefix, shown, proxy: None, overwrites: false })
+                Ok(Objects {
+                    client,
+                    prefix,
+                    shown,
+                    proxy: None,
+                    overwrites: false,
+                    is_directory: true,
+                })
             }
             Err(error) => Err(StoreError {
                 text: format!("directory {shown}: {error}"),
@@ -123,34 +182,42 @@ fn read_folder(dir: &Path) -> io::Result<Listing> {
 #[async_trait]
 impl Store for Directory {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        self.open(Some((name, object.len()))).await?.create(name, object).await
+        let (this, name, bytes) = (self.clone(), name.to_owned(), object.len());
+        let put = async move { this.open(Some((&name, bytes))).await?.create(&name, object).await };
+        self.timed(bytes / SLOWEST_WRITE, put).await
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
-        self.open(None).await?.get(name).await
+        let (this, name) = (self.clone(), name.to_owned());
+        self.timed(0, async move { this.open(None).await?.get(&name).await }).await
     }
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
-        let (objects, dir) = (self.open(None).await?, self.root.join(folder));
-        let listed = tokio::task::spawn_blocking(move || read_folder(&dir)).await;
-        listed.unwrap_or_else(|error| Err(error.into())).map_err(|error| {
-            let text = objects.cannot("list", folder, &error.to_string());
-            if error.kind() != io::ErrorKind::PermissionDenied {
-                return StoreError::transient(text);
-            }
-            let text = format!("{text}; all members and the tools need the same numeric user ID");
-            StoreError { text, kind: Failure::Denied }
-        })
+        let (this, folder) = (self.clone(), folder.to_owned());
+        self.timed(0, async move { this.listing(&folder).await }).await
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
-        self.open(None).await?.delete(names).await
+        let (this, names, more_s) = (self.clone(), names.to_vec(), names.len() / SLOWEST_DELETE);
+        self.timed(more_s, async move { this.open(None).await?.delete(&names).await }).await
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Opening a FIFO hangs until it has a writer.
+    #[tokio::test]
+    async fn a_request_that_hangs_times_out() {
+        let dir = tempfile::tempdir().unwrap();
+        let fifo = dir.path().join("object");
+        assert!(std::process::Command::new("mkfifo").arg(&fifo).status().unwrap().success());
+        let timeout = Duration::from_millis(100);
+        let read = Directory { timeout, ..Directory::new(dir.path(), None) }.get("object").await;
+        tokio::task::spawn_blocking(|| fs::write(fifo, "")).await.unwrap().unwrap();
+        assert!(read.unwrap_err().text.contains("no answer in 100ms"));
+    }
 
     #[tokio::test]
     async fn other_users_cannot_read_a_history() {

@@ -51,6 +51,18 @@ impl StoreError {
     pub fn transient(text: String) -> Self {
         StoreError { text, kind: Failure::Transient }
     }
+
+    /// A put was refused although the object does not exist. S3 does this while another put of that
+    /// name is in flight, which may still fail.
+    pub(crate) fn refused_in_vain(name: &str) -> Self {
+        Self::transient(format!("cannot write {name}: it is refused as existing, and is not there"))
+    }
+
+    pub(crate) fn listed_in_vain(name: &str) -> Self {
+        Self::transient(format!(
+            "cannot read {name}: the store lists it, and says that it is missing"
+        ))
+    }
 }
 
 /// The direct children of a folder. Names are relative to the folder.
@@ -69,6 +81,7 @@ pub trait Store: Send + Sync {
     /// stored.
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError>;
 
+    /// Returns `None` only if the store itself has said that the object does not exist.
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError>;
 
     /// Lists a folder. The empty name is the root.

@@ -23,6 +23,9 @@ const FAILURES: [(&str, Failure); 8] = [
     ("429 Too Many Requests", Failure::Throttled),
 ];
 
+/// The words of S3 and Azure for a missing object. A proxy's 404 has none of them.
+const MISSING: [&str; 3] = ["NoSuchKey", "BlobNotFound", "blob does not exist"];
+
 /// The objects below a prefix.
 pub(super) struct Objects {
     pub client: Box<dyn ObjectStore>,
@@ -30,8 +33,9 @@ pub(super) struct Objects {
     /// The store's name and its HTTP proxy, for messages.
     pub shown: String,
     pub proxy: Option<String>,
-    /// Whether to emulate a conditional put with a HEAD request followed by a plain put.
+    /// Whether to emulate a conditional put with a read followed by a plain put.
     pub overwrites: bool,
+    pub is_directory: bool,
 }
 
 impl Objects {
@@ -45,7 +49,7 @@ impl Objects {
     }
 
     pub fn failed(&self, request: &str, name: &str, error: &Error) -> StoreError {
-        let cause = without_reply(&with_causes(error));
+        let mut cause = without_reply(&with_causes(error));
         let kind = match (FAILURES.iter().find(|(words, _)| cause.contains(words)), error) {
             (Some((_, kind)), _) => *kind,
             (None, Error::PermissionDenied { .. } | Error::Unauthenticated { .. }) => {
@@ -55,30 +59,40 @@ impl Objects {
             (None, _) if is_distrusted(error) => Failure::Lasting,
             (None, _) => Failure::Transient,
         };
+        if matches!(request, "read" | "list") && cause.contains("AccessDenied") {
+            cause += "; the policy has to allow s3:GetObject and s3:ListBucket";
+        }
         StoreError { text: self.cannot(request, name, &cause), kind }
     }
 
-    async fn put(&self, path: &Path, object: Bytes) -> Result<bool, Error> {
-        let mode = match self.overwrites {
-            false => PutMode::Create,
-            true => match self.client.head(path).await {
-                Err(Error::NotFound { .. }) => PutMode::Overwrite,
-                found => return found.map(|_| false),
-            },
-        };
-        match self.client.put_opts(path, object.into(), mode.into()).await {
-            Err(Error::AlreadyExists { .. }) => Ok(false),
-            put => put.map(|_| true),
-        }
+    fn is_missing(&self, error: &Error) -> bool {
+        let is_said = || MISSING.iter().any(|word| with_causes(error).contains(word));
+        matches!(error, Error::NotFound { .. }) && (self.is_directory || is_said())
     }
 
     pub async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        self.put(&self.path(name), object).await.map_err(|error| self.failed("write", name, &error))
+        // A HEAD request would not do, because its 404 has no body that says who has sent it.
+        if self.overwrites && self.get(name).await?.is_some() {
+            return Ok(false);
+        }
+        let mode = if self.overwrites { PutMode::Overwrite } else { PutMode::Create };
+        match self.client.put_opts(&self.path(name), object.into(), mode.into()).await {
+            Ok(_) => Ok(true),
+            Err(Error::AlreadyExists { .. }) => Ok(false),
+            Err(error) => {
+                let mut error = self.failed("write", name, &error);
+                if !self.overwrites && error.text.contains("501 Not Implemented") {
+                    error.text += "; if the store lacks conditional puts, as Backblaze B2 does, use another one, or \
+                                   add unsafe-overwrite=true to the URL";
+                }
+                Err(error)
+            }
+        }
     }
 
     pub async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         let read = match self.client.get(&self.path(name)).await {
-            Err(Error::NotFound { .. }) => return Ok(None),
+            Err(error) if self.is_missing(&error) => return Ok(None),
             // The start of an oversized object is enough to show that it is not ours.
             Ok(found) if found.meta.size > BYTES_MAX as u64 => {
                 self.client.get_range(&self.path(name), 0..4096).await
@@ -102,8 +116,10 @@ impl Objects {
         let mut results = client.delete_stream(stream::iter(paths).boxed());
         while let Some(result) = results.next().await {
             match result {
-                Ok(_) | Err(Error::NotFound { .. }) => {}
-                Err(error) => return Err(self.failed("delete objects such as", &names[0], &error)),
+                Err(error) if !self.is_missing(&error) => {
+                    return Err(self.failed("delete objects such as", &names[0], &error));
+                }
+                _ => {}
             }
         }
         Ok(())

@@ -49,12 +49,8 @@ impl Store for Retrying {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
         retry(|| async {
             let is_created = self.0.create(name, object.clone()).await?;
-            // S3 also refuses a put while another put of that name is in flight, and that put may
-            // still fail.
             if !is_created && self.0.get(name).await?.is_none() {
-                let text =
-                    format!("cannot write {name}: it is refused as existing, and is not there");
-                return Err(StoreError::transient(text));
+                return Err(StoreError::refused_in_vain(name));
             }
             Ok(is_created)
         })

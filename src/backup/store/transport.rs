@@ -148,11 +148,28 @@ impl HttpService for Transport {
         let reply = reply.await.map_err(|error| {
             error.downcast().unwrap_or_else(|error| HttpError::new(HttpErrorKind::Connect, error))
         })?;
-        if !is_listing {
+        if !is_listing || !reply.status().is_success() {
             return Ok(reply);
         }
         let (head, body) = reply.into_parts();
-        Ok(HttpResponse::from_parts(head, readable_listing(&body.bytes().await?).into()))
+        let page = readable_listing(&body.bytes().await?);
+        check_page(&page)
+            .map_err(|why| HttpError::new(HttpErrorKind::Decode, io::Error::other(why)))?;
+        Ok(HttpResponse::from_parts(head, page.into()))
+    }
+}
+
+/// Refuses the pages that the library would take for the end of a listing, although they are not.
+fn check_page(page: &str) -> Result<(), &'static str> {
+    let text = |tag: &str| Some(page.split_once(&format!("<{tag}>"))?.1.split('<').next()?.trim());
+    if !["<ListBucketResult", "<EnumerationResults"].iter().any(|root| page.contains(root)) {
+        return Err("the reply is no listing");
+    }
+    match (text("IsTruncated"), text("NextContinuationToken")) {
+        (Some("true"), None | Some("")) => {
+            Err("the store has cut its listing, and names no next page: it needs ListObjectsV2")
+        }
+        _ => Ok(()),
     }
 }
 

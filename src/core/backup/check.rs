@@ -30,6 +30,9 @@ pub struct CheckRecord {
     pub snapshot: SnapshotName,
     /// The last entry that could be restored.
     pub index: u64,
+    /// A time at which the cluster had acknowledged no write after that entry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub complete_at: Option<UnixMs>,
     /// The number of flaws that earlier checks found in this history.
     pub flaws: u64,
     /// The snapshots with a damaged part, newest first. Retention must not rely on them, and object

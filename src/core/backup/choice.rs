@@ -1,13 +1,9 @@
 //! Chooses the history to restore for a given moment.
 
-use std::collections::BTreeMap;
-
 use super::layout::HistoryId;
-use super::{Cause, Origin, Point, UnixMs};
+use super::records::{Beginning, Register};
+use super::{Origin, Point, UnixMs};
 
-/// If two histories overlap in time and end less than this far apart, the operator has to choose
-/// between them.
-pub(super) const RIVALS_WITHIN_MS: i64 = 3_600_000;
 /// An upper bound for the number of revisions that any cluster creates per millisecond.
 const REVISIONS_PER_MS: i64 = 1000;
 /// The smallest revision bump. It allows for a quarter of an hour of clock skew.
@@ -50,7 +46,7 @@ impl Moment {
 #[derive(Clone, Debug)]
 pub struct Span {
     pub id: HistoryId,
-    /// `None` if the origin object is damaged or missing.
+    /// `None` if the history has no record, and its origin is damaged or missing.
     pub origin: Option<Origin>,
     /// The oldest snapshot. Without one, nothing can be restored.
     pub first: Option<Point>,
@@ -58,44 +54,8 @@ pub struct Span {
 }
 
 impl Span {
-    pub fn begun(&self) -> UnixMs {
-        let start = self.origin.as_ref().map(|origin| origin.start.point());
-        start.or(self.first).unwrap_or(self.last).time
-    }
-
-    /// Whether this history continues `other` for the same cluster after a gap.
-    pub fn follows_gap_in(&self, other: &Span) -> bool {
-        self.before_gap() == Some(&other.id)
-    }
-
-    fn before_gap(&self) -> Option<&HistoryId> {
-        self.origin.as_ref().filter(|origin| origin.cause == Cause::Gap)?.parent.as_ref()
-    }
-
-    /// Returns the earliest ancestor that is connected to this history only through gaps. That
-    /// ancestor may have expired.
-    fn before_gaps<'a>(&'a self, spans: &'a [Span]) -> &'a HistoryId {
-        let before = |id: &&HistoryId| spans.iter().find(|span| span.id == **id)?.before_gap();
-        let line = std::iter::successors(Some(&self.id), before);
-        line.take(spans.len() + 1).last().unwrap_or(&self.id)
-    }
-
-    /// Whether this history's cluster was forked from the cluster of `other`, and `other` was still
-    /// written after the fork.
-    fn has_left_behind(&self, other: &Span, spans: &[Span]) -> bool {
-        let parent = |span: &Span| {
-            let id = span.origin.as_ref()?.parent.as_ref()?;
-            spans.iter().find(|span| span.id == *id)
-        };
-        let mut line = std::iter::successors(Some(self), |span| parent(span)).take(spans.len());
-        line.any(|fork| {
-            fork.before_gap().is_none()
-                && fork.begun() < other.last.time
-                && parent(fork).is_some_and(|it| it.before_gaps(spans) == other.before_gaps(spans))
-        })
-    }
-
-    fn holds(&self, moment: Moment) -> bool {
+    /// Whether a replay can begin for `moment`. Only the log shows whether it reaches a time.
+    pub fn holds(&self, moment: Moment) -> bool {
         self.first.is_some_and(|first| moment.includes(first))
             && match moment {
                 Moment::Newest | Moment::Time(_) => true,
@@ -109,58 +69,57 @@ impl Span {
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum NoChoice {
     NotHeld,
-    /// The histories of two different clusters both contain this moment.
-    Ambiguous(HistoryId, HistoryId),
-    /// The latest history belongs to a cluster that never had a key, for example one that restarted
-    /// after losing its disks.
-    Empty {
-        latest: HistoryId,
-        earlier: HistoryId,
-    },
+    /// The operator has to name one.
+    Question,
 }
 
-/// Returns the histories that `moment` could refer to: one for each cluster whose backup contains
-/// it.
-pub fn candidates(spans: &[Span], moment: Moment) -> Vec<&Span> {
-    // Histories connected by gaps share one raft log. The latest need not be the longest: a member
-    // that still had the entries may have continued its predecessor.
-    let mut longest: BTreeMap<&HistoryId, &Span> = BTreeMap::new();
-    for span in spans.iter().filter(|span| span.holds(moment)) {
-        let best = longest.entry(span.before_gaps(spans)).or_insert(span);
-        if span.last.index >= best.last.index {
-            *best = span;
+/// Returns the history that has `moment`: the only open one, or one of its past.
+pub fn choose<'a>(
+    register: &Register,
+    spans: &'a [Span],
+    moment: Moment,
+) -> Result<&'a Span, NoChoice> {
+    let open = register.only_open().ok_or(NoChoice::Question)?;
+    let precedes = |later: &Beginning| match moment {
+        Moment::Time(time) => time < later.origin.start.time,
+        Moment::Revision(revision) => {
+            revision <= later.restored_revision.unwrap_or(later.origin.start.revision)
         }
-    }
-    longest.into_values().collect()
+        Moment::Newest | Moment::Index(_) => false,
+    };
+    let past = register.past(open).take_while(|link| precedes(link.later));
+    let mut line = std::iter::once(open).chain(past.map(|link| &link.earlier.history));
+    let held = line.find_map(|id| spans.iter().find(|it| it.id == *id && it.holds(moment)));
+    held.ok_or(if moment == Moment::Newest { NoChoice::Question } else { NoChoice::NotHeld })
 }
 
-/// Returns the most recently written history as of `moment`.
-pub fn choose(spans: &[Span], moment: Moment) -> Result<&Span, NoChoice> {
-    let mut holding = candidates(spans, moment);
-    let end = |span: &Span| match moment {
-        Moment::Time(time) => span.last.time.min(time),
-        _ => span.last.time,
-    };
-    holding.sort_by_key(|span| (end(span), span.begun()));
-    let chosen = holding.pop().ok_or(NoChoice::NotHeld)?;
-    let is_rival = |other: &&Span| match moment {
-        Moment::Revision(_) | Moment::Index(_) => true,
-        Moment::Newest | Moment::Time(_) => {
-            let forked = |span: &Span| {
-                span.origin.as_ref().is_some_and(|origin| origin.cause == Cause::Conflict)
-            };
-            let overlaps = chosen.begun() < other.last.time || forked(chosen) || forked(other);
-            (overlaps && end(chosen).saturating_sub(end(other)) < RIVALS_WITHIN_MS)
-                || chosen.has_left_behind(other, spans)
-        }
-    };
-    let is_empty = |span: &Span| span.last.revision <= 1;
-    if let Some(earlier) = holding.iter().rfind(|other| is_empty(chosen) && !is_empty(other)) {
-        return Err(NoChoice::Empty { latest: chosen.id.clone(), earlier: earlier.id.clone() });
-    }
-    match holding.into_iter().rfind(is_rival) {
-        Some(other) => Err(NoChoice::Ambiguous(other.id.clone(), chosen.id.clone())),
-        None => Ok(chosen),
+/// What an operator needs to know about an open history to choose among several.
+#[derive(Clone, PartialEq, Default, Debug)]
+pub struct Description {
+    pub cluster: Option<u64>,
+    /// The members at the newest snapshot, in the form of `--initial-cluster`.
+    pub members: String,
+    /// The time of the oldest snapshot.
+    pub from: Option<UnixMs>,
+    /// The time and the revision of the last entry.
+    pub last: Option<(UnixMs, i64)>,
+    pub keys: Option<u64>,
+}
+
+impl Description {
+    /// The same words for the tools, `doctor` and the console.
+    pub fn text(&self, shown: fn(UnixMs) -> String) -> String {
+        let cluster = self.cluster.map_or("unknown".to_owned(), |id| format!("{id:x}"));
+        let members = match &*self.members {
+            "" => "unknown".into(),
+            members => members.escape_debug().to_string(),
+        };
+        let from = self.from.map_or("no snapshot".to_owned(), |it| format!("from {}", shown(it)));
+        let last = self.last.map_or("its end cannot be read".to_owned(), |(time, revision)| {
+            format!("last entry at {}, revision {revision}", shown(time))
+        });
+        let keys = self.keys.map_or("unknown".to_owned(), |keys| keys.to_string());
+        format!("cluster {cluster}, members {members}, {from}, {last}, keys: {keys}")
     }
 }
 
@@ -176,108 +135,75 @@ pub fn safe_revision(spans: &[Span], now: UnixMs) -> i64 {
 }
 
 #[cfg(test)]
-pub(super) mod tests {
-    use super::super::Head;
+mod tests {
+    use super::super::records::Closer::{Proof, Restore};
+    use super::super::records::tests::{id, register};
     use super::*;
 
     const HOUR: i64 = 3_600_000;
 
-    pub fn id(number: u32) -> HistoryId {
-        HistoryId::new(0, number)
-    }
-
     /// Builds a span whose revisions and indexes equal its times.
-    pub fn span(number: u32, cause: Cause, parent: Option<u32>, from: i64, to: i64) -> Span {
+    fn span(number: i64, from: i64, to: i64) -> Span {
         let point = |time| Point { index: time as u64, revision: time, time };
-        let start = Head { time: from, ..Head::default() };
-        let origin = Some(Origin { cluster: 1, cause, parent: parent.map(id), start });
-        Span { id: id(number), origin, first: Some(point(from)), last: point(to) }
+        Span { id: id(number), origin: None, first: Some(point(from)), last: point(to) }
     }
 
-    fn chosen(spans: &[Span], moment: Moment) -> Result<HistoryId, NoChoice> {
-        choose(spans, moment).map(|span| span.id.clone())
+    fn chosen(register: &Register, spans: &[Span], moment: Moment) -> Result<HistoryId, NoChoice> {
+        choose(register, spans, moment).map(|span| span.id.clone())
     }
 
     #[test]
-    fn a_moment_lies_in_the_history_of_its_time() {
-        let spans = [
-            span(1, Cause::Founding, None, 10, 20),
-            span(2, Cause::Gap, Some(1), 30, 40),
-            span(3, Cause::Restore, Some(1), 50, 60),
-            Span { first: None, ..span(4, Cause::Gap, Some(3), 70, 80) },
-        ];
+    fn a_moment_lies_in_the_past_of_the_open_history() {
+        let register = register(&[
+            (10, &[]),
+            (30, &[(10, Proof)]),
+            (41, &[]),
+            (50, &[(30, Restore), (41, Restore)]),
+        ]);
+        let spans = [span(10, 10, 20), span(30, 31, 40), span(41, 41, 49), span(50, 55, 60)];
         for (moment, number) in [
-            (Moment::Newest, Some(3)),
+            (Moment::Newest, Some(50)),
             (Moment::Time(9), None),
-            (Moment::Time(15), Some(1)),
-            (Moment::Time(25), Some(1)),
-            (Moment::Time(45), Some(2)),
+            (Moment::Time(15), Some(10)),
+            (Moment::Time(30), None),
+            (Moment::Time(35), Some(30)),
+            // The restored cluster had begun, and its first snapshot is gone.
+            (Moment::Time(52), None),
             (Moment::Revision(25), None),
-            (Moment::Revision(40), Some(2)),
+            (Moment::Revision(40), Some(30)),
+            (Moment::Revision(45), None),
             (Moment::Revision(75), None),
         ] {
-            assert_eq!(chosen(&spans, moment), number.map(id).ok_or(NoChoice::NotHeld));
+            let expected = number.map(id).ok_or(NoChoice::NotHeld);
+            assert_eq!(chosen(&register, &spans, moment), expected, "{moment:?}");
         }
     }
 
     #[test]
-    fn a_drill_beside_the_cluster_is_never_taken_for_it() {
-        let with_drill = |cause, end| {
-            [span(1, Cause::Founding, None, 0, 9 * HOUR), span(2, cause, Some(1), HOUR, end)]
-        };
-        let ambiguous = |found| matches!(found, Err(NoChoice::Ambiguous(..)));
-        assert_eq!(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Newest), Ok(id(1)));
-        assert!(ambiguous(chosen(&with_drill(Cause::Restore, 2 * HOUR), Moment::Time(HOUR + 1))));
-        assert!(ambiguous(chosen(&with_drill(Cause::Restore, 9 * HOUR + 1), Moment::Newest)));
-        assert!(ambiguous(chosen(&with_drill(Cause::Conflict, 9 * HOUR - 1), Moment::Newest)));
+    fn a_revision_that_a_restore_has_discarded_is_not_taken_from_the_old_history() {
+        let mut register = register(&[(10, &[]), (18, &[(10, Restore)])]);
+        let restored = register.records.get_mut(&1).unwrap().as_mut().unwrap();
+        restored.begins.as_mut().unwrap().restored_revision = Some(15);
+        let spans = [span(10, 10, 20), span(18, 18, 19)];
+        let found = [15, 16, 18, 20].map(|it| chosen(&register, &spans, Moment::Revision(it)).ok());
+        assert_eq!(found, [Some(id(10)), None, Some(id(18)), None]);
     }
 
     #[test]
-    fn a_copy_is_not_chosen_if_its_parent_went_on() {
-        let mut spans = [
-            span(1, Cause::Founding, None, 0, 2 * HOUR),
-            span(2, Cause::Restore, Some(1), HOUR, 3 * HOUR),
-            span(3, Cause::Gap, Some(2), 4 * HOUR, 9 * HOUR),
-        ];
-        assert_eq!(chosen(&spans, Moment::Newest), Err(NoChoice::Ambiguous(id(1), id(3))));
-        spans[0].last.time = HOUR - 1;
-        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(3)));
-        assert_eq!(candidates(&spans, Moment::Newest).len(), 2);
-    }
-
-    #[test]
-    fn an_empty_refounding_is_not_chosen() {
-        let mut spans =
-            [span(1, Cause::Founding, None, 0, 9), span(2, Cause::Founding, None, 20, 30)];
-        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(2)));
-        spans[1].last.revision = 1;
-        assert_eq!(
-            chosen(&spans, Moment::Newest),
-            Err(NoChoice::Empty { latest: id(2), earlier: id(1) })
-        );
-        assert_eq!(chosen(&spans, Moment::Time(15)), Ok(id(1)));
-        assert_eq!(chosen(&spans[1..], Moment::Newest), Ok(id(2)));
-    }
-
-    #[test]
-    fn across_gaps_the_longest_history_is_chosen() {
-        let mut spans = [
-            span(1, Cause::Founding, None, 0, 90),
-            span(2, Cause::Gap, Some(1), 30, 40),
-            span(3, Cause::Gap, Some(1), 35, 50),
-        ];
-        for moment in [Moment::Newest, Moment::Time(60), Moment::Revision(38)] {
-            assert_eq!(chosen(&spans, moment), Ok(id(1)), "{moment:?}");
+    fn several_open_histories_or_one_without_a_snapshot_cause_a_question() {
+        let spans = [span(1, 1, 90), span(2, 2, 3), Span { first: None, ..span(4, 4, 5) }];
+        for moment in [Moment::Newest, Moment::Time(50), Moment::Revision(50)] {
+            let found = chosen(&register(&[(1, &[]), (2, &[])]), &spans, moment);
+            assert_eq!(found, Err(NoChoice::Question));
         }
-        assert_eq!(chosen(&spans[1..], Moment::Revision(38)), Ok(id(3)));
-        // The clocks of two leaders differ.
-        spans[1].last.index = 91;
-        assert_eq!(chosen(&spans, Moment::Newest), Ok(id(2)));
+        let register = register(&[(1, &[]), (4, &[(1, Proof)])]);
+        assert_eq!(chosen(&register, &spans, Moment::Newest), Err(NoChoice::Question));
+        assert_eq!(chosen(&register, &spans, Moment::Time(3)), Ok(id(1)));
     }
 
     #[test]
     fn a_second_restore_is_above_the_writes_of_the_first() {
-        let spans = [span(1, Cause::Founding, None, 0, 5000), span(2, Cause::Founding, None, 0, 9)];
+        let spans = [span(1, 0, 5000), span(2, 0, 9)];
         let first = safe_revision(&spans, 6000);
         assert!(first >= 5000 + BUMP_MIN);
         assert!(safe_revision(&spans, 6000 + 10 * HOUR) > first + 10 * 3600 * 500_000);

@@ -8,6 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::{Point, UnixMs};
 
+/// The folder of the records, beside those of the histories.
+pub const RECORDS: &str = "records";
+
 /// The folders of a history.
 pub const LOG: &str = "log";
 pub const MERGED: &str = "merged";
@@ -18,7 +21,7 @@ pub const CLOCKS: &str = "clocks";
 
 /// The name of a history, such as `20261224-170000-1a2b3c4d`: the time in UTC when it was named,
 /// and a random number.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug, Serialize, Deserialize)]
 #[serde(try_from = "String")]
 pub struct HistoryId(String);
 

@@ -6,14 +6,15 @@
 //!
 //! | module | decides |
 //! | --- | --- |
-//! | [`backlog`] | which entries still have to be shipped, and whether a history belongs to this cluster |
+//! | [`backlog`] | which entries still have to be shipped, and whether an entry is in this member's log |
 //! | [`layout`] | how objects are named |
+//! | [`records`] | which histories are open, and which precede each other |
+//! | [`succession`] | whether a member appends to a history or begins one, and which it closes |
 //! | [`upkeep`] | when to take a snapshot, which segments to merge, and what retention deletes |
 //! | [`clock`] | the current time for retention, even if the system date is wrong |
 //! | [`check`] | what state is kept between backup checks, and how much a check may download |
-//! | [`choice`] | which history covers a point in time, and how far a restore bumps the revision |
+//! | [`choice`] | which history has a moment, and how far a restore bumps the revision |
 //! | [`times`] | which entry corresponds to a time, even if a member's clock was wrong |
-//! | [`rivals`] | which other clusters, such as a restored copy, share an ancestor with this cluster |
 //! | [`digest`] | which digests a replay must reproduce |
 //! | [`redact`] | which secrets are removed from entries before they are shipped |
 
@@ -23,8 +24,9 @@ pub mod choice;
 pub mod clock;
 pub mod digest;
 pub mod layout;
+pub mod records;
 pub mod redact;
-pub mod rivals;
+pub mod succession;
 pub mod times;
 pub mod upkeep;
 
@@ -39,7 +41,7 @@ const DAY: i64 = 24 * 3_600_000;
 
 /// Identifies an entry among the logs of all clusters. Index and term alone repeat after each
 /// restore.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct EntryId {
     pub index: u64,
     pub term: u64,
@@ -49,7 +51,7 @@ pub struct EntryId {
 }
 
 /// The state right after an entry.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Point {
     pub index: u64,
     pub revision: i64,
@@ -58,43 +60,40 @@ pub struct Point {
 }
 
 /// The end of a history.
-#[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Default, Debug, Serialize, Deserialize)]
 pub struct Head {
     pub entry: EntryId,
     pub revision: i64,
     pub time: UnixMs,
     /// The sum of [`backlog::AppliedEntry::cost`] since the history began.
     pub log_bytes: u64,
+    /// The number of keys after the entry, if the member knew it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub keys: Option<u64>,
 }
 
 impl Head {
     pub fn point(&self) -> Point {
         Point { index: self.entry.index, revision: self.revision, time: self.time }
     }
-
-    /// Whether the revision was bumped since `earlier`. An entry raises it by one at most.
-    pub fn is_bumped_since(&self, earlier: &Head) -> bool {
-        let entries = self.entry.index.saturating_sub(earlier.entry.index);
-        self.revision > earlier.revision.saturating_add_unsigned(entries)
-    }
 }
 
 /// Why a history began.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Copy, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Cause {
-    /// The store had no history of this cluster.
+    /// The member had no proof that any history of the store is its cluster's.
     Founding,
-    /// The cluster was restored from the parent, or recovered from it with a bump of the revision.
+    /// The cluster was restored from the parent.
     Restore,
-    /// The entries after the parent's end were no longer in memory.
+    /// The parent is proven to be this cluster's, but the member could not append to it.
     Gap,
     /// Another cluster has appended to the parent history.
     Conflict,
 }
 
 /// How a history began.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Hash, Debug, Serialize, Deserialize)]
 pub struct Origin {
     pub cluster: u64,
     pub cause: Cause,

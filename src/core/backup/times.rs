@@ -44,6 +44,17 @@ pub fn scope(
     Some((start, &log[..read.count()]))
 }
 
+/// What an entry's timestamp says about the time of its commit.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Timing {
+    /// The member applied the entry as soon as it was committed.
+    Exact,
+    /// The member was catching up, so the entry may be much older.
+    Late,
+    /// The same for an entry that may have changed data.
+    LateWrite,
+}
+
 /// The result of resolving a time to an entry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Meaning {
@@ -57,10 +68,16 @@ pub enum Meaning {
         /// The next entry, if its timestamp is doubtful because a subsequent entry has an earlier
         /// one.
         excluded: Option<Point>,
+        /// Whether an entry follows that was committed after the requested time. Otherwise the
+        /// cluster may have had writes that the log lacks.
+        is_bounded: bool,
     },
     /// Two entries match. The first is closer to the requested time. The second is later in the
     /// log, but its member's clock may have been behind.
     Either(Point, Point),
+    /// The last entry before the requested time is the first of these, the second, or one between
+    /// them, because the writes between them have no exact time.
+    Between(Point, Point),
 }
 
 /// A search for a time. The caller feeds it the entries in log order.
@@ -74,6 +91,9 @@ pub struct Search {
     /// The closest of the earlier matches that were followed by a timestamp after the requested
     /// time.
     rival: Option<Point>,
+    /// The last late write after `last` that no exact time after the requested one precedes.
+    untimed: Option<Point>,
+    is_bounded: bool,
 }
 
 impl Search {
@@ -85,11 +105,18 @@ impl Search {
             is_next_doubtful: false,
             included: None,
             rival: None,
+            untimed: None,
+            is_bounded: false,
         }
     }
 
-    pub fn see(&mut self, point: Point) {
+    pub fn see(&mut self, point: Point, timing: Timing) {
         if point.time > self.time {
+            match timing {
+                Timing::Exact => self.is_bounded = true,
+                Timing::LateWrite if !self.is_bounded => self.untimed = Some(point),
+                Timing::LateWrite | Timing::Late => {}
+            }
             self.is_next_doubtful |= goes_back(*self.next.get_or_insert(point), point);
             return;
         }
@@ -98,15 +125,20 @@ impl Search {
             self.rival = self.rival.into_iter().chain(self.last).max_by_key(|it| it.time);
         }
         (self.last, self.is_next_doubtful) = (Some(point), false);
+        (self.untimed, self.is_bounded) = (None, false);
     }
 
     pub fn meaning(&self) -> Meaning {
         match (self.rival, self.last) {
             (_, None) => Meaning::Nothing,
             (Some(rival), Some(last)) if goes_back(rival, last) => Meaning::Either(rival, last),
+            (_, Some(point)) if let Some(untimed) = self.untimed => {
+                Meaning::Between(point, untimed)
+            }
             (_, Some(point)) => {
                 let excluded = self.next.filter(|_| self.is_next_doubtful);
-                Meaning::Entry { point, included: self.included, excluded }
+                let (included, is_bounded) = (self.included, self.is_bounded);
+                Meaning::Entry { point, included, excluded, is_bounded }
             }
         }
     }
@@ -129,15 +161,19 @@ mod tests {
 
     fn meaning(log: &[Point], minute: i64) -> Meaning {
         let mut search = Search::new(minute * MINUTE);
-        log.iter().for_each(|point| search.see(*point));
+        log.iter().for_each(|point| search.see(*point, Timing::Exact));
         search.meaning()
     }
 
     #[test]
     fn a_clock_that_was_ahead_hides_no_later_writes() {
         let log = points([10, 131, 132, 14, 20]);
-        let entry =
-            |at: usize, included, excluded| Meaning::Entry { point: log[at], included, excluded };
+        let entry = |at: usize, included, excluded| Meaning::Entry {
+            point: log[at],
+            included,
+            excluded,
+            is_bounded: at + 1 < log.len(),
+        };
         assert_eq!(meaning(&log, 9), Meaning::Nothing);
         assert_eq!(meaning(&log, 12), entry(0, None, Some(log[1])));
         assert_eq!(meaning(&log, 15), entry(3, Some(log[1]), None));
@@ -149,6 +185,35 @@ mod tests {
     fn a_clock_that_was_behind_brings_in_no_later_writes() {
         let log = points([100, 110, 120, 1, 122]);
         assert_eq!(meaning(&log, 115), Meaning::Either(log[1], log[3]));
+    }
+
+    #[test]
+    fn a_time_before_a_late_write_is_known_only_if_an_exact_time_lies_between() {
+        use Timing::*;
+        let log = points([10, 20, 30, 40, 50, 60]);
+        let meaning = |minute: i64| {
+            let mut search = Search::new(minute * MINUTE);
+            let timings = [Exact, Late, Exact, Late, LateWrite, LateWrite];
+            log.iter().zip(timings).for_each(|(point, timing)| search.see(*point, timing));
+            search.meaning()
+        };
+        let entry = |at: usize| Meaning::Entry {
+            point: log[at],
+            included: None,
+            excluded: None,
+            is_bounded: at < 5,
+        };
+        assert_eq!([15, 25, 60].map(meaning), [entry(0), entry(1), entry(5)]);
+        let between = |at: usize| Meaning::Between(log[at], log[5]);
+        assert_eq!([35, 45, 55].map(meaning), [between(2), between(3), between(4)]);
+    }
+
+    #[test]
+    fn late_entries_do_not_show_that_no_write_followed_them() {
+        let mut search = Search::new(15 * MINUTE);
+        let timings = [Timing::Exact, Timing::Late];
+        points([10, 20]).iter().zip(timings).for_each(|(point, timing)| search.see(*point, timing));
+        assert!(matches!(search.meaning(), Meaning::Entry { is_bounded: false, .. }));
     }
 
     #[test]

@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use super::choice::Span;
-use super::layout::{HistoryId, LogName, Name, SnapshotName};
-use super::{Cause, DAY, Head, UnixMs};
+use super::layout::{LogName, Name, SnapshotName};
+use super::{DAY, Head, UnixMs};
 
 /// The thresholds of upkeep. Tests lower them.
 #[derive(Clone, Copy, Debug)]
@@ -192,59 +191,9 @@ impl Inventory {
     }
 }
 
-/// Returns `id` and its ancestors that are connected only through gaps, newest first. The last may
-/// have expired.
-fn line<'a>(spans: &'a [Span], id: &'a HistoryId) -> impl Iterator<Item = &'a HistoryId> {
-    let before = move |id: &&HistoryId| {
-        let origin = spans.iter().find(|span| span.id == **id)?.origin.as_ref()?;
-        origin.parent.as_ref().filter(|_| origin.cause == Cause::Gap)
-    };
-    std::iter::successors(Some(id), before).take(spans.len() + 1)
-}
-
-fn share_a_log(spans: &[Span], one: &HistoryId, other: &HistoryId) -> bool {
-    line(spans, one).last() == line(spans, other).last()
-}
-
-/// Returns the histories that the retention of `own` deletes entirely, oldest first. These share a
-/// raft log with `own`, and have a successor that has been restorable since `cutoff`. A history
-/// begun by a restore, a conflict or a new cluster does not count as a successor, because the
-/// earlier cluster may still be running, or its data may be the data that matters.
-pub fn expired_histories<'a>(spans: &'a [Span], own: &HistoryId, cutoff: UnixMs) -> Vec<&'a Span> {
-    let successor = line(spans, own).find_map(|id| {
-        let span = spans.iter().find(|span| span.id == *id)?;
-        Some((span, span.first.filter(|first| first.time <= cutoff)?))
-    });
-    let Some((successor, first)) = successor else { return Vec::new() };
-    let younger: Vec<_> = line(spans, own).take_while(|id| **id != successor.id).collect();
-    let is_replaced = |span: &&Span| {
-        span.id != successor.id
-            && !younger.contains(&&span.id)
-            && span.last.index <= first.index
-            && span.last.time < first.time
-            && share_a_log(spans, &span.id, own)
-    };
-    let mut expired: Vec<&Span> = spans.iter().filter(is_replaced).collect();
-    expired.sort_by_key(|span| span.begun());
-    expired
-}
-
-/// Returns the histories that have no snapshot and that no restorable history has overtaken. They
-/// hold the newest state, but cannot be restored.
-pub fn unrestorable_ends(spans: &[Span]) -> impl Iterator<Item = &Span> {
-    spans.iter().filter(move |span| {
-        let overtakes = |other: &Span| match share_a_log(spans, &span.id, &other.id) {
-            true => other.last.index >= span.last.index,
-            false => other.last.time >= span.last.time,
-        };
-        span.first.is_none() && !spans.iter().any(|other| other.first.is_some() && overtakes(other))
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::super::Point;
-    use super::super::choice::tests::{id, span};
     use super::*;
 
     const SMALL: Thresholds = Thresholds { replay_bytes: 100, merge_objects: 4, object_bytes: 100 };
@@ -340,42 +289,5 @@ mod tests {
         let inventory = Inventory::new(merged.map(|name| (Name::Log(name), 1)));
         assert_eq!([5, 25, 30, u64::MAX].map(|at| inventory.segment_floor(at)), [10, 10, 80, 80]);
         assert_eq!(inventory.next_merge(&BTreeSet::new(), SMALL).unwrap(), merged[2..6]);
-    }
-
-    #[test]
-    fn only_histories_that_the_own_log_has_replaced_expire() {
-        for cause in [Cause::Restore, Cause::Conflict, Cause::Founding] {
-            let mut spans = [
-                span(1, Cause::Founding, None, 0, 10),
-                span(2, cause, Some(1), 100, 150),
-                span(3, Cause::Gap, Some(2), 200, 250),
-                span(4, Cause::Gap, Some(3), 300, 900),
-                span(5, Cause::Gap, Some(2), 160, 170),
-                span(6, Cause::Gap, Some(2), 160, 170),
-            ];
-            spans[5].last.index = 1000;
-            for (cutoff, expired) in [(199, &[][..]), (260, &[2, 5]), (800, &[2, 5, 3])] {
-                let found = expired_histories(&spans, &id(4), cutoff);
-                let found: Vec<_> = found.iter().map(|span| span.id.clone()).collect();
-                assert_eq!(
-                    found,
-                    expired.iter().map(|n| id(*n)).collect::<Vec<_>>(),
-                    "at {cutoff}"
-                );
-            }
-        }
-    }
-
-    #[test]
-    fn a_history_without_a_snapshot_matters_until_another_overtakes_it() {
-        for cause in [Cause::Gap, Cause::Founding] {
-            let spans = [
-                span(1, Cause::Founding, None, 0, 10),
-                Span { first: None, ..span(2, cause, Some(1), 20, 30) },
-                span(3, cause, Some(2), 40, 50),
-            ];
-            assert!(unrestorable_ends(&spans[..2]).map(|span| &span.id).eq([&id(2)]));
-            assert_eq!(unrestorable_ends(&spans).count(), 0);
-        }
     }
 }

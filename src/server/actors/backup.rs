@@ -2,8 +2,8 @@
 //! the object store.
 //!
 //! - in: applied entries through the [`Tap`]; `ShipRest` from the daemon
-//! - out: `Flush` to the applier, to take a snapshot; a read index request, before a new backup
-//!   history begins
+//! - out: `Flush` to the applier, to take a snapshot; read index requests, before a backup
+//!   history begins, for a check, and after a change of leader
 
 use std::cell::Cell;
 use std::os::unix::fs::MetadataExt;
@@ -17,8 +17,8 @@ use async_trait::async_trait;
 use futures_util::future::LocalBoxFuture;
 use quorate_backup::keys::PublicKey;
 use quorate_backup::ship::{
-    self, MEMORY_BYTES, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot,
-    StateAt, Tap,
+    self, About, MEMORY_BYTES, RESTORED_FILE, Role, Shipper, SnapshotWriter, Source,
+    SpooledSnapshot, StateAt, Tap,
 };
 use quorate_backup::store::{Location, SharedStore};
 use quorate_config::Config;
@@ -29,6 +29,7 @@ use quorate_core::compare::State;
 use quorate_core::copy_size::copy_bytes;
 use quorate_core::mvcc::restore::stored_revision;
 use quorate_core::space_account::Writer;
+use quorate_core::types::MemberId;
 use quorate_storage::disk::{SharedDisk, read_file};
 use quorate_storage::export::write_snapshot;
 
@@ -121,12 +122,16 @@ pub struct Dependencies {
     pub disk: SharedDisk,
 }
 
-pub struct BackupShipper(Rc<Shipper>);
+pub struct BackupShipper {
+    shipper: Rc<Shipper>,
+    tap: Arc<Tap>,
+    deps: Rc<Dependencies>,
+}
 
 impl BackupShipper {
     pub fn new(config: &Config, to: Destination, tap: Arc<Tap>, deps: Dependencies) -> Self {
         let restored_file = config.member.data_dir.join("member").join(RESTORED_FILE);
-        // Ignore errors: without this file, the backup history merely gets a different ID.
+        // Ignore errors: without this file, the old history merely stays open.
         let restored = read_file(&*deps.disk, &restored_file).ok();
         let options = ship::Options {
             cluster: deps.shared.cluster_id.0,
@@ -141,13 +146,30 @@ impl BackupShipper {
             thresholds: to.thresholds,
             restored: restored.as_ref().and_then(|json| serde_json::from_slice(json).ok()),
         };
+        let deps = Rc::new(deps);
         let source = MemberSource {
-            deps,
+            deps: deps.clone(),
             engine: config.storage.engine.name(),
             spool_dir: config.member.snap_dir(),
             restored_file: Cell::new(restored.map(|_| restored_file)),
         };
-        BackupShipper(Rc::new(Shipper::new(Box::new(source), tap, to.store, options)))
+        let shipper = Rc::new(Shipper::new(Box::new(source), tap.clone(), to.store, options));
+        BackupShipper { shipper, tap, deps }
+    }
+}
+
+/// Tells the tap each second that the member is up to date. Otherwise, the time at which it applies
+/// an entry says little about when the entry was written.
+async fn note_catching_up(deps: Rc<Dependencies>, tap: Arc<Tap>) {
+    let shared = &deps.shared;
+    loop {
+        let (changes, asked) = (shared.leader_changes(), shared.now());
+        if shared.leader().is_some() && (deps.read_index)().await {
+            tap.caught_up(changes, asked);
+        }
+        let is_new = |leader: MemberId| leader.0 != 0 && shared.leader_changes() != changes;
+        let changed = shared.leader_or_none_that(is_new);
+        tokio::time::timeout(Duration::from_secs(1), changed).await.ok();
     }
 }
 
@@ -155,8 +177,9 @@ impl Actor for BackupShipper {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Self::Context) {
-        let shipper = self.0.clone();
+        let shipper = self.shipper.clone();
         ctx.spawn(async move { shipper.run().await }.into_actor(self));
+        ctx.spawn(note_catching_up(self.deps.clone(), self.tap.clone()).into_actor(self));
     }
 }
 
@@ -164,13 +187,13 @@ impl Handler<ShipRest> for BackupShipper {
     type Result = ResponseFuture<()>;
 
     fn handle(&mut self, _: ShipRest, _: &mut Self::Context) -> Self::Result {
-        let shipper = self.0.clone();
+        let shipper = self.shipper.clone();
         Box::pin(async move { shipper.flush().await })
     }
 }
 
 struct MemberSource {
-    deps: Dependencies,
+    deps: Rc<Dependencies>,
     engine: &'static str,
     spool_dir: PathBuf,
     restored_file: Cell<Option<PathBuf>>,
@@ -209,12 +232,30 @@ impl Source for MemberSource {
         let v2 = now.v2.clone();
         StateAt {
             index: now.applied.0,
+            // A raised revision leaves an empty key behind, which no client sees.
+            keys: now.store.live_keys() as u64
+                - u64::from(now.store.find(b"", now.store.revision()).is_some()),
             items: now.leases.len() as u64 + v2.tree().text_bytes() / V2_BYTES_PER_ITEM,
             digests: Box::new(move || {
                 let mut digests = digest::of_state(&state, v2.tree());
                 digests.retain(|name, _| name != digest::V2 || !v2.is_astray());
                 digests
             }),
+        }
+    }
+
+    fn about(&self) -> About {
+        let now = self.deps.shared.published.load();
+        let urls = now
+            .members
+            .members()
+            .flat_map(|member| member.peer_urls.iter().map(|url| format!("{}={url}", member.name)));
+        let mut urls = Vec::from_iter(urls);
+        urls.sort();
+        About {
+            members: urls.join(","),
+            has_peers: now.members.members().count() > 1,
+            compresses: now.engine.compression().is_some_and(|it| it.is_on),
         }
     }
 

@@ -4,9 +4,9 @@
 //!   `SaveSpace` from the disk monitor
 //! - out: `SaveSnapshot` and `Release` to the WAL writer; `SnapshotRecorded` to the applier
 //!
-//! The order must be: sync the engine, sync the `.snap` file, write its WAL record, release the
-//! older segments. A `.snap` file without a record is harmless, but a record without its file is
-//! not.
+//! The order must be: sync the engine, sync the `.snap` file and the backup's anchor, write the WAL
+//! record, release the older segments. A `.snap` file without a record is harmless, but a record
+//! without its file is not.
 //!
 //! The snapshotter also purges old files, at startup and every 30 s. WAL segments are purged after
 //! each release too, because large values can fill gigabytes in 30 s. A purge never removes files
@@ -23,10 +23,12 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use failpoint::failpoint;
+use quorate_backup::ship::Tap;
 use quorate_core::cluster::membership::Membership;
 use quorate_core::types::{Index, Term};
 use quorate_core::v2::StoreSnapshot;
 use quorate_proto::{raftpb, walpb};
+use quorate_storage::anchor_file::AnchorFile;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::snap_dir::{SavedSnapshot, SnapDir, SnapError};
 use quorate_storage::volumes::Volume;
@@ -128,6 +130,8 @@ pub struct Snapshotter {
     /// Whether the disk is low on space, so that only the WAL segments needed for a restart are
     /// kept.
     saves_space: bool,
+    /// `None` without a continuous backup.
+    anchor: Option<(Arc<Tap>, AnchorFile)>,
     metrics: &'static Metrics,
 }
 
@@ -154,8 +158,15 @@ impl Snapshotter {
             next: None,
             failures: 0,
             saves_space: false,
+            anchor: None,
             metrics,
         }
+    }
+
+    /// Saves the anchor with each snapshot, because a start reads no entry before that.
+    #[must_use]
+    pub fn with_anchor(self, anchor: Option<(Arc<Tap>, AnchorFile)>) -> Self {
+        Snapshotter { anchor, ..self }
     }
 
     /// Records a written `.snap` file in the WAL, and releases the older segments. A failed write
@@ -176,6 +187,9 @@ impl Snapshotter {
         self.failures = 0;
         let index = Index(record.index());
         tracing::info!("snapshot-index" = index.0, "saved snapshot to disk");
+        if let Some((tap, file)) = &self.anchor {
+            file.save(&tap.anchor(record.index(), record.term()));
+        }
         self.wal.do_send(SaveSnapshot(record));
         self.release(index, index, ctx);
     }

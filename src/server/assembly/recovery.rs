@@ -13,12 +13,14 @@ use std::io::{BufWriter, Write};
 use bytes::Bytes;
 use engine_api::{Batch, Op, Table};
 use quorate_config::Config;
+use quorate_core::backup::backlog::Backlog;
 use quorate_core::bbolt::{ExportTarget, write_tables};
 use quorate_core::meta::CONSISTENT_INDEX;
 use quorate_core::repair::bump::{ADVISED_AMOUNT, PendingBump};
 use quorate_core::types::Index;
 use quorate_proto::{raftpb, walpb};
 use quorate_storage::FileError;
+use quorate_storage::anchor_file::AnchorFile;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::forced_file::ForcedFile;
 use quorate_storage::initial_log::InitialLog;
@@ -218,6 +220,15 @@ fn bump(
     let revision = write_database(&replayer, storage, index, amount)?;
 
     let mut machine = replayer.machine;
+    if config.backup().is_some() {
+        // The backup can then prove that the raised state follows the history so far.
+        let file = AnchorFile::new(storage.disk.clone(), &config.member.data_dir);
+        let start = (recovered.start.index(), recovered.start.term());
+        let log = Vec::from_iter(recovered.start_entry.into_iter().chain(recovered.entries));
+        file.save(
+            &Backlog::new(&machine, 0, 0).with_log(start, &log, file.read()).anchor(index, term),
+        );
+    }
     if machine.v2.shown().has_begun() {
         machine.v2.raise_index(amount);
     }

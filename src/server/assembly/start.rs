@@ -18,7 +18,7 @@ use quorate_core::raft::failover::Announcement;
 use quorate_core::space_account;
 use quorate_core::types::Index;
 use quorate_core::watch::{Hub, HubOptions};
-use quorate_proto::raftpb;
+use quorate_storage::anchor_file::AnchorFile;
 use quorate_storage::disk::SharedDisk;
 use quorate_storage::install::Installer;
 use quorate_storage::snap_dir::SnapDir;
@@ -129,14 +129,18 @@ pub fn start(
     mailboxes.raft.start_in(&*peers.thread, build.raft(node, peers.send));
     mailboxes.wal.start_in(&*threads.thread("wal"), build.wal(log, snapshots.clone()));
     mailboxes.committer.start_in(&*threads.thread("committer"), build.committer());
+    let anchor_file = AnchorFile::new(disk.clone(), data_dir);
     let tap = parts.backup.map(|destination| {
-        let (tap, mailbox) = (build.tap(&machine, &log_tail), Mailbox::new(1));
+        let start = (recovered.start.index(), recovered.start.term());
+        let backlog = build.backlog(&machine).with_log(start, &log_tail, anchor_file.read());
+        let (tap, mailbox) = (Arc::new(Tap::new(backlog)), Mailbox::new(1));
         started.backup = Some(mailbox.addr());
         let member = started.access.member.clone();
         let shipper = build.backup(destination, tap.clone(), member, disk.clone());
         mailbox.start_in(&*threads.thread_with_pool("backup", backup::POOL_THREADS), shipper);
         tap
     });
+    let anchor = tap.clone().map(|tap| (tap, anchor_file));
     let applier = build.applier(machine, installer, peers.members, tokens, tap);
     mailboxes.applier.start_in(&*threads.thread("applier"), applier);
     mailboxes
@@ -160,7 +164,7 @@ pub fn start(
     if let Some(interval) = config.scrub_interval() {
         Mailbox::new(1).start_in(&*cold, build.scrubber(interval, disk.clone(), snapshots.clone()));
     }
-    mailboxes.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots));
+    mailboxes.snapshotter.start_in(&*cold, build.snapshotter(disk, snapshots, anchor));
     started
 }
 
@@ -404,13 +408,12 @@ impl ActorFactory<'_> {
         move || Applier::new(machine, deps, options)
     }
 
-    fn tap(&self, machine: &StateMachine, log_tail: &[raftpb::Entry]) -> Arc<Tap> {
+    fn backlog(&self, machine: &StateMachine) -> Backlog {
         let bytes = match self.config.extra().backup.backlog_bytes {
             0 => self.config.memory_plan().total / 4,
             bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
         };
-        let backlog = Backlog::new(machine, bytes, self.shared.unix_ms());
-        Arc::new(Tap::new(backlog.with_log(log_tail)))
+        Backlog::new(machine, bytes, self.shared.unix_ms())
     }
 
     fn backup(
@@ -549,6 +552,7 @@ impl ActorFactory<'_> {
         &self,
         disk: SharedDisk,
         snapshots: SnapDir,
+        anchor: Option<(Arc<Tap>, AnchorFile)>,
     ) -> impl FnOnce() -> Snapshotter + Send + use<> {
         let options = snapshotter::Options {
             wal_dir: self.config.member.wal_dir(),
@@ -561,6 +565,9 @@ impl ActorFactory<'_> {
         let (shared, wal) = (self.shared.clone(), self.to.wal.clone());
         let exit = self.exit.clone();
         let applier = self.to.applier.clone().recipient();
-        move || Snapshotter::new(disk, snapshots, shared, wal, applier, exit, options)
+        move || {
+            Snapshotter::new(disk, snapshots, shared, wal, applier, exit, options)
+                .with_anchor(anchor)
+        }
     }
 }

@@ -50,7 +50,7 @@ impl ReachedTerm {
             return Ok(());
         }
         let new = self.path.with_extension("new");
-        write_durably(&*self.disk, &new, &with_crc(&term.to_string()))?;
+        write_durably(&*self.disk, &new, with_crc(&term.to_string()))?;
         self.disk.rename(&new, &self.path).map_err(FileError::at("rename", &new))?;
         sync_parent(&*self.disk, &self.path)
     }

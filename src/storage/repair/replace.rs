@@ -99,7 +99,7 @@ impl DamagedDir {
         if !is_accepted {
             let mut history = history(&*self.disk, &self.data_dir);
             history.0.push((now_s, finding.kind));
-            write_durably(&*self.disk, &history_path(&self.data_dir), &history.to_string())?;
+            write_durably(&*self.disk, &history_path(&self.data_dir), history.to_string())?;
         }
         Ok(self.marks().clear(finding.kind)?)
     }

@@ -556,7 +556,19 @@ catalogue! {
     backup_flaws: Counter = "quorate_backup_flaws_total", [], NONE,
         "Times that this member has found an object of the backup missing, damaged or archived.";
     backup_rivals: Gauge = "quorate_backup_rival_histories", [], NONE,
-        "Histories in the store that another cluster with the same past has written lately, as when an old site returns after a restore. Set on the member that ships.";
+        "Open histories in the store besides this cluster's, and unreadable records. Above 0, a restore asks which history is meant. Set on the member that ships.";
+    backup_open: GaugeVec = "quorate_backup_open_history_info", ["history", "cluster_id", "members"], NONE,
+        "Each open history, while there are several: 1 for that of this cluster, and 0 for the others.";
+    backup_open_first: GaugeVec = "quorate_backup_open_history_first_timestamp_seconds", ["history"], NONE,
+        "Unix time of the oldest snapshot of such a history.";
+    backup_open_last: GaugeVec = "quorate_backup_open_history_last_timestamp_seconds", ["history"], NONE,
+        "Unix time of its last entry.";
+    backup_open_revision: GaugeVec = "quorate_backup_open_history_revision", ["history"], NONE,
+        "Its last revision.";
+    backup_open_keys: GaugeVec = "quorate_backup_open_history_keys", ["history"], NONE,
+        "Its number of keys at that revision.";
+    backup_restorable: Gauge = "quorate_backup_restorable_timestamp_seconds", [], NONE,
+        "Unix time of the newest state that this member knows to be restorable; 0 if its history has no snapshot.";
     backup_last_check: Gauge = "quorate_backup_last_check_timestamp_seconds", [], NONE,
         "Unix time of the last check that found all that a restore of the newest state reads; 0 if none is known. Current on the member that ships.";
     backup_checksums: Gauge = "quorate_backup_checksums_timestamp_seconds", [], NONE,

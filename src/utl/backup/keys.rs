@@ -120,7 +120,7 @@ pub fn show(
     progress: &TerminalProgress,
 ) -> Result<(), UtlError> {
     let (past, description) =
-        past(&args.backup.open(job)?, &args.backup, args.moment.moment(), job)?;
+        past(&super::open(&args.backup, job)?, &args.backup, args.moment.moment(), job)?;
     progress.finish();
     tell(format_args!("as of {description}"));
     let is_raw = args.print_value_only && !io::stdout().is_terminal();
@@ -157,9 +157,16 @@ pub fn diff(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<(), UtlError> {
-    let backup = args.backup.open(job)?;
+    let backup = super::open(&args.backup, job)?;
     let earlier = MomentArgs { at: args.since, revision: args.since_revision, index: None };
-    let (before, since) = past(&backup, &args.backup, earlier.moment(), job)?;
+    let (before, since) = match past(&backup, &args.backup, earlier.moment(), job) {
+        Err(UtlError::Refused(why)) if args.since.is_some() && why.contains("revision ") => {
+            let advice =
+                "This is about --since: replace it by --since-revision and such a revision";
+            return Err(UtlError::Refused(format!("{why}\n{advice}")));
+        }
+        found => found?,
+    };
     let (after, until) = past(&backup, &args.backup, args.later.moment(), job)?;
     progress.finish();
     tell(format_args!("from {since}\nto   {until}"));

@@ -4,7 +4,9 @@ use quorate_backup::read::{BackupArgs, Listed, Summary};
 use quorate_backup::time::{self, Shown};
 use quorate_core::backup::Cause;
 use quorate_core::backup::choice::Span;
+use quorate_core::backup::records::Closer;
 use quorate_ctl::size;
+use quorate_flags::shell;
 use quorate_storage::offline::job::Job;
 use serde_json::{Value, json};
 
@@ -12,11 +14,14 @@ use super::point_json;
 use crate::error::UtlError;
 use crate::output::print;
 
-const HEADING: [&str; 8] =
-    ["history", "began by", "from", "to", "revisions", "snapshots", "size", "checked"];
+const HEADING: [&str; 9] =
+    ["history", "began by", "from", "to", "revisions", "snapshots", "size", "checked", "state"];
 
 pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError> {
-    let backup = args.open(job)?;
+    let mut backup = args.open(job)?;
+    let from = shell::word(&args.location().to_string());
+    backup.command = Some(format!("quorate utl backup restore --from {from}"));
+    let question = backup.question(job)?;
     let shown: Vec<&Listed> = match &args.history {
         Some(id) => vec![backup.history(id)?],
         None => backup.histories.iter().collect(),
@@ -25,14 +30,21 @@ pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError>
     let summaries = summaries.collect::<Result<Vec<_>, UtlError>>()?;
     let spans = backup.spans();
     let gaps = shown.iter().filter_map(|Listed { span: after, .. }| {
-        Some((spans.iter().find(|before| after.follows_gap_in(before))?, after))
+        let before = backup.records.register.ancestors(&after.id).next();
+        // A history of format 1 has no record.
+        let origin = after.origin.as_ref().filter(|origin| origin.cause == Cause::Gap);
+        let before = before.or(origin.and_then(|origin| origin.parent.as_ref()))?;
+        Some((spans.iter().find(|span| span.id == *before)?, after))
     });
     if json {
         let gap = |(before, after): (&Span, &Span)| json!({ "history": after.id, "from": point_json(before.last), "to": after.first.map(point_json) });
         let histories: Vec<Value> =
             summaries.iter().map(|(listed, it)| history_json(listed, it)).collect();
         let gaps: Vec<Value> = gaps.map(gap).collect();
-        return print(&format!("{}\n", json!({ "histories": histories, "gaps": gaps })));
+        return print(&format!(
+            "{}\n",
+            json!({ "histories": histories, "gaps": gaps, "question": question })
+        ));
     }
     let rows: Vec<_> = summaries.iter().map(|(listed, it)| row(listed, it)).collect();
     let mut text = quorate_ctl::table(&HEADING, &rows);
@@ -53,6 +65,7 @@ pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError>
     for name in shown.iter().flat_map(|listed| &listed.unknown) {
         text += &format!("note: object {name:?} is not Quorate's, and is left alone\n");
     }
+    text.extend(question.map(|question| format!("question: {question}\n")));
     print(&text)
 }
 
@@ -79,7 +92,14 @@ fn row(listed: &Listed, summary: &Summary) -> Vec<String> {
     };
     let snapshots = listed.inventory.snapshots.len().to_string();
     let checked = summary.check.as_ref().map_or("never".to_owned(), |it| time::local(it.time));
-    vec![id.to_string(), began, from, to, revisions, snapshots, size(bytes(listed)), checked]
+    let state = match listed.closed_by {
+        None => "open",
+        Some(Closer::Proof) => "continued",
+        Some(Closer::Restore) => "replaced",
+        Some(Closer::Command) => "closed",
+    };
+    let size = size(bytes(listed));
+    vec![id.to_string(), began, from, to, revisions, snapshots, size, checked, state.to_owned()]
 }
 
 fn history_json(listed: &Listed, summary: &Summary) -> Value {
@@ -100,6 +120,9 @@ fn history_json(listed: &Listed, summary: &Summary) -> Value {
         "cluster_id": origin.as_ref().map(|origin| format!("{:x}", origin.cluster)),
         "cause": origin.as_ref().map(|origin| origin.cause),
         "parent": origin.as_ref().and_then(|origin| origin.parent.as_ref()),
+        "closed_by": listed.closed_by,
+        "members": summary.members,
+        "key_count": listed.head.and_then(|head| head.keys),
         "first": first.map(point_json),
         "last": point_json(*last),
         "snapshots": snapshots.collect::<Vec<_>>(),

@@ -4,6 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::Instant;
 
 use clap::Args;
+use engine_api::Options;
+use engine_built_in::BuiltIn;
+use engine_shared::compression;
 use quorate_backup::read::{BackupArgs, Bump, MomentArgs, Renewal, Restoration};
 use quorate_backup::time::{self, Shown};
 use quorate_core::backup::choice::safe_revision;
@@ -18,14 +21,23 @@ use serde_json::json;
 use super::point_json;
 use crate::arguments::{DEFAULT_TOKEN, MemberArgs};
 use crate::error::UtlError;
+use crate::member_file::{MemberFile, STORE_VARIABLE, engine_in_words};
 use crate::output::{print, tell};
 use crate::progress::TerminalProgress;
 use crate::snapshot::restore::member_plan;
 
-#[derive(Args, Debug)]
-#[command(mut_arg("initial_cluster_token", |token| {
-    token.hide_default_value(true).help("Token of the new cluster (default: the name of its new backup history)")
-}))]
+const DRILL: &str = "note: for a drill, start the members with another --backup-to, or with none. With this one, the \
+                     new cluster's backup replaces that of the old cluster";
+
+type Flags = Vec<(&'static str, String)>;
+
+#[derive(Args, Clone, Debug)]
+#[command(
+    mut_arg("initial_cluster_token", |token| {
+        token.hide_default_value(true).help("Token of the new cluster (default: the name of its new backup history)")
+    }),
+    mut_arg("from", |from| from.required(false).required_unless_present("config_file"))
+)]
 pub struct RestoreArgs {
     #[command(flatten)]
     backup: BackupArgs,
@@ -72,13 +84,15 @@ pub fn run(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<(), UtlError> {
+    let file = MemberFile::of(&args.member)?;
+    let (given, args) = (args, &completed(args, file.as_ref())?);
     let data_dir = args.member.data_dir();
     if args.skip_existing && data_dir.join("member").exists() {
         tell(format_args!("{} has a member, so nothing is restored", data_dir.display()));
         return Ok(());
     }
     let (began, moment) = (Instant::now(), args.moment.moment());
-    let mut backup = args.backup.open(job)?;
+    let mut backup = super::open(&args.backup, job)?;
     backup.skips_digests = args.skip_hash_check;
     let history = backup.find(args.backup.history.as_ref(), moment, job)?;
     let safe = Bump::To(safe_revision(&backup.spans(), time::now()));
@@ -98,6 +112,7 @@ pub fn run(
         flags.into_iter().chain(lenient).collect::<Vec<_>>()
     };
     let (mut commands, mut names, mut reuses_ids) = (Vec::new(), Vec::new(), false);
+    let mut advice = Vec::new();
     let (made, done) = match &args.snapshot_file {
         _ if args.dry_run => {
             ("restored nothing".to_owned(), backup.rehearse(history, moment, bump, job)?)
@@ -107,15 +122,24 @@ pub fn run(
             (format!("wrote {}, revision {}", path.display(), done.revision()), done)
         }
         None => {
-            let engine = match &args.engine {
-                Some(name) => name,
-                None => backup.source_engine(history, moment, job)?.name(),
-            };
-            let from = &args.backup.from;
+            let (engine, options, text) =
+                engine(args, file.as_ref(), backup.source_engine(history, moment, job)?)?;
+            advice.extend(match &file {
+                Some(file) => file.note(engine, &options),
+                None => args.engine.is_none().then(|| {
+                    format!(
+                        "note: each member gets {}, as the one that took the backup's snapshot had it. For a member \
+                         that had others, give --engine and --engine-options, or --config-file",
+                        engine_in_words(engine, &options)
+                    )
+                }),
+            });
+            advice.push(DRILL.to_owned());
+            let from = args.backup.location();
             let source = from.directory().and_then(|dir| dir.canonicalize().ok());
             let source = source.unwrap_or_else(|| from.to_string().into());
             let own = apart_from_the_old_cluster(&args.member, &new_history);
-            let plan = member_plan(source, &own, crate::engine(engine, &args.engine_options)?)?;
+            let plan = member_plan(source, &own, (engine, options))?;
             let renewal = Renewal { bump, history: new_history.clone() };
             let (restored, done) = backup.restore(history, moment, &plan, &renewal, job)?;
             if args.new_history.is_none() {
@@ -123,8 +147,14 @@ pub fn run(
                 others.retain(|it| it.id != restored.member.0);
                 others.sort_by_key(|it| position(&args.member.initial_cluster, &it.name));
                 let token = &own.initial_cluster_token;
-                commands =
-                    others.iter().map(|it| command(args, &plan, token, it, pinned(done))).collect();
+                let command = |member: &MemberRecord| {
+                    let own = match &given.member.config_file {
+                        Some(path) => file_flags(given, path, &args.member.name, member),
+                        None => member_flags(args, &plan, &text, member),
+                    };
+                    command(args, token, member, pinned(done), own)
+                };
+                commands = others.iter().map(command).collect();
                 names = others.into_iter().map(|it| it.name).collect();
             }
             reuses_ids = restored.reuses_ids && restored.members.len() > 1;
@@ -139,13 +169,14 @@ pub fn run(
         Shown(point)
     ));
     notes(args, done).for_each(tell);
+    advice.into_iter().for_each(tell);
     if reuses_ids {
         tell(
             "warning: the new cluster has member IDs of the old one, so an old member that returns would stop it. To \
              get new IDs, restore again and leave out --initial-cluster-token",
         );
     }
-    for (flag, dir) in given_dirs(&args.member).filter(|_| !commands.is_empty()) {
+    for (flag, dir) in given_dirs(&given.member).filter(|_| !commands.is_empty()) {
         if let Some(doubt) = doubt_about(dir, &args.member.name) {
             tell(format_args!(
                 "note: --{flag} {doubt}. Check it: a member that starts on another directory founds an empty cluster"
@@ -184,6 +215,53 @@ pub fn run(
     Ok(())
 }
 
+/// Fills in what the member's file says.
+fn completed(given: &RestoreArgs, file: Option<&MemberFile>) -> Result<RestoreArgs, UtlError> {
+    let mut args = given.clone();
+    let Some(file) = file else { return Ok(args) };
+    // The file has the token of the old cluster.
+    let initial_cluster_token = args.member.initial_cluster_token.clone();
+    args.member = MemberArgs { initial_cluster_token, ..file.member(&args.member) };
+    let refused = |what: &str| UtlError::Refused(format!("--config-file: backup-to: {what}"));
+    let url = file.config.backup().map(|backup| &backup.to);
+    if url.zip(std::env::var(STORE_VARIABLE).ok()).is_some_and(|(url, other)| *url != other) {
+        return Err(refused(&format!(
+            "{STORE_VARIABLE} names another store. Unset it, and give --from if you mean that store"
+        )));
+    }
+    if args.backup.from.is_none() {
+        let url = url.ok_or_else(|| refused("it is not set, so give --from"))?;
+        args.backup.from = Some(url.parse().map_err(|what: String| refused(&what))?);
+    }
+    Ok(args)
+}
+
+/// Returns the engine, its options and their text. What neither the flags nor the file choose stays
+/// as at the member that took the backup's snapshot.
+fn engine(
+    args: &RestoreArgs,
+    file: Option<&MemberFile>,
+    (source, compressed): (&'static BuiltIn, bool),
+) -> Result<(&'static BuiltIn, Options, String), UtlError> {
+    let (chosen, mut given) = match file {
+        Some(file) => (file.engine(), file.config.storage.engine_options.clone()),
+        None => {
+            let named = args.engine.as_deref().map(crate::named_engine).transpose()?;
+            (named, crate::parsed_options(&args.engine_options)?)
+        }
+    };
+    let engine = chosen.unwrap_or(source);
+    if compressed
+        && engine == source
+        && compression::chosen(&crate::engine_options(engine, &given)?).is_none()
+    {
+        given.insert(compression::COMPRESSION.name.to_owned(), compression::ON.to_owned());
+    }
+    let text =
+        Vec::from_iter(given.iter().map(|(name, value)| format!("{name}={value}"))).join(",");
+    Ok((engine, crate::engine_options(engine, &given)?, text))
+}
+
 /// Returns the position of the first entry for `name` in `--initial-cluster`.
 fn position(initial_cluster: &str, name: &str) -> Option<usize> {
     initial_cluster
@@ -220,28 +298,40 @@ fn notes(args: &RestoreArgs, done: Restoration) -> impl Iterator<Item = &'static
 /// Builds the command line that restores `member` to the state that the flags in `pinned` select.
 fn command(
     args: &RestoreArgs,
-    plan: &Plan,
     token: &str,
     member: &MemberRecord,
     pinned: Vec<String>,
+    own: Flags,
 ) -> Vec<String> {
-    let mut flags = vec![("from", args.backup.from.to_string())];
-    flags
-        .extend(args.backup.private_key.iter().map(|it| ("private-key", it.display().to_string())));
-    flags.extend([
-        ("engine", plan.engine.name().to_owned()),
-        ("engine-options", args.engine_options.clone()),
+    let keys = args.backup.private_key.iter().map(|it| ("private-key", it.display().to_string()));
+    let cluster = [
         ("initial-cluster", args.member.initial_cluster.clone()),
         ("initial-cluster-token", token.to_owned()),
-        ("initial-advertise-peer-urls", member.peer_urls.join(",")),
-    ]);
+    ];
+    let program = ["quorate", "utl", "backup", "restore"].map(str::to_owned).into();
+    let flags = own.into_iter().chain(keys).chain(cluster);
+    [program, flag_words([("name", member.name.clone())]), pinned, flag_words(flags)].concat()
+}
+
+/// The flags for another member that has a file like the one at `path`, of the member `own`.
+fn file_flags(given: &RestoreArgs, path: &Path, own: &str, member: &MemberRecord) -> Flags {
+    let from = given.backup.from.iter().map(|from| ("from", from.to_string()));
+    from.chain([("config-file", renamed(path, own, &member.name))]).collect()
+}
+
+/// The flags for another member without a file.
+fn member_flags(args: &RestoreArgs, plan: &Plan, options: &str, member: &MemberRecord) -> Flags {
+    let mut flags = vec![
+        ("from", args.backup.location().to_string()),
+        ("engine", plan.engine.name().to_owned()),
+    ];
+    flags.extend((!options.is_empty()).then(|| ("engine-options", options.to_owned())));
+    flags.push(("initial-advertise-peer-urls", member.peer_urls.join(",")));
     let own = &args.member.name;
     flags.extend(
         given_dirs(&args.member).map(|(flag, dir)| (flag, renamed(dir, own, &member.name))),
     );
-    flags.retain(|(name, value)| !value.is_empty() || *name != "engine-options");
-    let program = ["quorate", "utl", "backup", "restore"].map(str::to_owned).into();
-    [program, flag_words([("name", member.name.clone())]), pinned, flag_words(flags)].concat()
+    flags
 }
 
 /// Returns the directory flags that were given explicitly. For the others, each member uses its own

@@ -6,7 +6,6 @@ use clap::Args;
 use quorate_backup::read::{BackupArgs, Listed, MomentArgs, Verified};
 use quorate_backup::time::Shown;
 use quorate_core::backup::choice::Moment;
-use quorate_core::backup::upkeep::unrestorable_ends;
 use quorate_storage::offline::job::Job;
 use serde_json::{Value, json};
 
@@ -32,33 +31,21 @@ pub fn run(
     job: &Job<'_>,
     progress: &TerminalProgress,
 ) -> Result<ExitCode, UtlError> {
-    let (backup, named) = (args.backup.open(job)?, args.backup.history.as_ref());
+    let (backup, named) = (super::open(&args.backup, job)?, args.backup.history.as_ref());
     let moment = Some(args.moment.moment()).filter(|it| args.newest || *it != Moment::Newest);
-    let mut histories: Vec<&Listed> = match (moment, named) {
+    let histories: Vec<&Listed> = match (moment, named) {
         (Some(moment), _) => vec![backup.find(named, moment, job)?],
         (None, Some(id)) => vec![backup.history(id)?],
         (None, None) => backup.histories.iter().collect(),
     };
-    let (spans, wants_newest) = (backup.spans(), moment.is_none_or(|it| it == Moment::Newest));
-    let lost: Vec<_> =
-        unrestorable_ends(&spans).filter(|_| wants_newest && named.is_none()).collect();
-    if moment.is_some() {
-        for span in &lost {
-            histories.push(backup.history(&span.id)?);
-        }
-    }
+    let wants_newest = moment.is_none_or(|it| it == Moment::Newest);
+    let question = if moment.is_none() && named.is_none() { backup.question(job)? } else { None };
     let mut all = Vec::new();
     for history in histories {
         // Read the record of the last check first, because a running cluster would delete it during
         // a long replay.
         let check = backup.last_check(history, job)?.filter(|_| wants_newest);
         let mut verified = backup.verify(history, moment, job)?;
-        if lost.iter().any(|span| span.id == history.span.id) {
-            verified.problems.push(format!(
-                "it has no snapshot, so the newest state cannot be restored: {}",
-                Shown(history.span.last)
-            ));
-        }
         if verified.problems.is_empty() {
             verified.problems.extend(
                 check.and_then(|check| history.lost_end(&check)).map(|bad| bad.to_string()),
@@ -67,19 +54,23 @@ pub fn run(
         all.push((history, verified));
     }
     progress.finish();
-    let problems: usize = all.iter().map(|(_, verified)| verified.problems.len()).sum();
+    let problems = all.iter().flat_map(|(_, it)| &it.problems).chain(&question).count();
     let is_empty = all.iter().all(|(_, verified)| verified.restorable.is_empty());
     let is_sound = problems == 0 && !is_empty;
     if json {
         let histories: Vec<Value> = all.iter().map(|(listed, it)| as_json(listed, it)).collect();
-        print(&format!("{}\n", json!({ "sound": is_sound, "histories": histories })))?;
+        print(&format!(
+            "{}\n",
+            json!({ "sound": is_sound, "histories": histories, "question": question })
+        ))?;
     } else {
         let verdict = match (problems, is_empty) {
             (_, true) => "nothing can be restored".to_owned(),
             (0, _) => "the backup is sound".to_owned(),
             _ => format!("problems: {problems}"),
         };
-        let text: String = all.iter().map(|(listed, it)| as_text(listed, it)).collect();
+        let mut text: String = all.iter().map(|(listed, it)| as_text(listed, it)).collect();
+        text.extend(question.map(|question| format!("problem: {question}\n")));
         print(&format!("{text}{verdict}\n"))?;
     }
     Ok(if is_sound { ExitCode::SUCCESS } else { ExitCode::FAILURE })

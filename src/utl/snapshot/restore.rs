@@ -19,9 +19,10 @@ use quorate_storage::offline::restore::{Plan, Replayed, Restored};
 
 use crate::arguments::{MemberArgs, RestoreArgs};
 use crate::error::UtlError;
+use crate::member_file::MemberFile;
 
-/// `program` is the name that the binary was called by.
-pub fn plan(args: RestoreArgs, program: &str) -> Result<Plan, UtlError> {
+/// `program` is the name that the binary was called by. Also returns a note for the operator.
+pub fn plan(args: RestoreArgs, program: &str) -> Result<(Plan, Option<String>), UtlError> {
     let [from] = &args.files[..] else {
         return Err(UtlError::Arguments(
             "snapshot restore requires exactly one argument".to_owned(),
@@ -33,16 +34,31 @@ pub fn plan(args: RestoreArgs, program: &str) -> Result<Plan, UtlError> {
                 .to_owned(),
         ));
     }
-    let engine = crate::engine(&args.engine, &args.engine_options)?;
-    let plan = member_plan(from.clone(), &args.member, engine)?;
+    let file = MemberFile::of(&args.member)?;
+    let (member, engine) = match &file {
+        None => (args.member.clone(), crate::engine(&args.engine, &args.engine_options)?),
+        Some(file) => {
+            // As for a start on an empty directory.
+            let storage = &file.config.storage;
+            let for_etcd = engine_built_in::etcds().filter(|_| file.config.wants_etcd_files());
+            let engine = for_etcd.unwrap_or(storage.engine);
+            (
+                file.member(&args.member),
+                (engine, crate::engine_options(engine, &storage.engine_options)?),
+            )
+        }
+    };
+    let note = file.and_then(|file| file.note(engine.0, &engine.1));
+    let plan = member_plan(from.clone(), &member, engine)?;
     // A deployer may restore the other members with etcd's own tool, which keeps the revision.
     let default = if matches!(program, "etcdutl" | "etcdctl") { 0 } else { ADVISED_AMOUNT };
-    Ok(Plan {
+    let plan = Plan {
         skip_hash_check: args.skip_hash_check,
         accepts_wal_loss: args.accept_wal_loss,
         bump_revision: args.bump_revision.unwrap_or(default),
         ..plan
-    })
+    };
+    Ok((plan, note))
 }
 
 /// Builds the restore plan for a member, independently of the kind of source.

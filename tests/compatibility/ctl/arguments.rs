@@ -35,6 +35,7 @@ const V2: &str = "backup; cluster-health; mk: k v; mkdir: k; rm: k; rmdir: k; ge
 const UTL: &str = "snapshot restore: a; snapshot status: a; backup list: --from=file:///none;
     backup verify: --from=file:///none; backup restore: --from=file:///none;
     backup show: --from=file:///none a; backup diff: --from=file:///none --since-revision=1 a;
+    backup close: --from=file:///none --history=20261224-170000-1a2b3c4d;
     backup keygen: none/a; hashkv: a; defrag: --data-dir=a; check: a; accept-rollback: a;
     migrate: --data-dir=a --target-version=3.6; audit: ...; dump-logs: a; dump-db list-bucket: a;
     dump-db iterate-bucket: a b; dump-db scan-keys: a 1; dump-db hash: a;

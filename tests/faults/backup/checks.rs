@@ -8,7 +8,7 @@ use quorate_backup::time;
 
 use super::outage::wait_until;
 use super::shipping::first_merge_is_done;
-use super::{OFTEN, Store, assert_has, destroy, id, keys, names, start, write};
+use super::{OFTEN, Store, assert_has, destroy, doctor, id, keys, names, start, write};
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::metric;
@@ -40,7 +40,8 @@ async fn passes_a_check(cluster: &Cluster) {
 }
 
 /// Harms each kind of object in turn. No write follows the harm, so only a check can find it.
-async fn assert_heals(harm: fn(&Path)) {
+/// `last` is the number of histories after the harm to the origin.
+async fn assert_heals(harm: fn(&Path), last: usize) {
     let store = Store::directory();
     let key = format!("--backup-public-key={}", store.keygen("key"));
     let flags = [OFTEN, &key, "--backup-check-interval=200ms"];
@@ -60,7 +61,7 @@ async fn assert_heals(harm: fn(&Path)) {
         ("snapshots", 0, 1),
         ("log", 1, 1),
         ("log", 0, 2),
-        ("origin", 0, 3),
+        ("origin", 0, last),
     ];
     for (folder, back, histories) in kinds {
         for _ in 0..3 {
@@ -90,13 +91,13 @@ async fn assert_heals(harm: fn(&Path)) {
 #[test]
 fn each_kind_of_deleted_object_is_counted_and_healed() {
     needs::require!(Slow);
-    rig::run(assert_heals(delete));
+    rig::run(assert_heals(delete, 2));
 }
 
 #[test]
 fn each_kind_of_damaged_object_is_counted_and_healed() {
     needs::require!(Slow);
-    rig::run(assert_heals(flip));
+    rig::run(assert_heals(flip, 3));
 }
 
 #[test]
@@ -140,14 +141,32 @@ fn verify_fails_unless_the_newest_state_can_be_restored() {
         let is_checked = |it: &serde_json::Value| it["check"]["index"] == it["last"]["index"];
         store.wait_for_history("a check", |it| id(it) == id(&new) && is_checked(it)).await;
         cluster.kill(0);
+        assert_has(&store.refused("verify", &[]), &["2 histories are open"]);
+        store.ok("close", &["--history", id(&store.histories()[0])]);
         store.ok("verify", &[]);
-        for (folder, why) in [("log", "is missing"), ("snapshots", "it has no snapshot")] {
+        for (folder, why) in [("log", "is missing"), ("snapshots", "has no snapshot")] {
             delete(&newest_first(&store.root().join(id(&new)), folder)[0]);
             assert_has(&store.refused("verify", &[]), &[why]);
-            assert_has(
-                &store.refused("verify", &["--newest", "-w=json"]),
-                &[why, "\"sound\":false"],
-            );
+            assert_has(&store.refused("verify", &["-w=json"]), &[why, "\"sound\":false"]);
+            assert_has(&store.refused("verify", &["--newest"]), &[why]);
+            assert_has(&store.refused("restore", &[]), &[why]);
         }
+    });
+}
+
+#[test]
+fn a_lost_snapshot_shows_long_before_the_hourly_check() {
+    needs::require!(Slow);
+    rig::run(async {
+        let store = Store::directory();
+        let (cluster, client) = store.member(&[OFTEN]).await;
+        let history = store.wait_for_history("a check", |it| !it["check"].is_null()).await;
+        wait_until(&cluster, "restorable_timestamp_seconds", |time| time > 1e9).await;
+        assert_has(&doctor(&cluster, 0), &["The newest state that the backup can restore is"]);
+        fs::remove_dir_all(store.root().join(id(&history)).join("snapshots")).unwrap();
+        write(&client, 1).await;
+        wait_until(&cluster, "flaws_total", |flaws| flaws == 1.0).await;
+        assert_has(&doctor(&cluster, 0), &["An object of the backup was lost"]);
+        store.assert_has_all(&client).await;
     });
 }

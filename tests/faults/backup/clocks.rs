@@ -80,19 +80,3 @@ fn an_unknown_tz_is_an_error_only_for_a_time_without_a_zone() {
     assert_has(&store.refused("show", &["--at=yesterday 6:00 PM"]), &["TZ=Europe/Berln"]);
     assert_has(&store.refused("show", &["--at=yesterday 6:00 PM UTC"]), &["No such file"]);
 }
-
-#[test]
-fn a_history_that_ends_in_the_future_does_not_pass_for_the_newest() {
-    needs::require!(Slow);
-    rig::run(async {
-        let store = Store::directory();
-        let (mut cluster, client) = store.member(&[OFTEN]).await;
-        let last = write(&client, 3).await;
-        store.wait_for(last).await;
-        super::destroy(&mut cluster);
-        shift(&store, last..=last, 30 * 24);
-        super::start(&mut cluster).await;
-        store.wait_for(write(&cluster.client(0), 9).await).await;
-        assert_has(&text(&store.tool("show", &[]).stderr), &["ends in the future", "--history"]);
-    });
-}

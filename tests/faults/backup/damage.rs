@@ -205,7 +205,7 @@ fn a_member_begins_again_if_its_history_is_deleted_or_its_end_is_damaged() {
     needs::require!(Slow);
     rig::run(async {
         let store = Store::directory();
-        let (mut cluster, client) = store.member(&[OFTEN]).await;
+        let (mut cluster, client) = store.member(&[OFTEN, "--backup-check-interval=1s"]).await;
         fs::rename(store.root(), store.path("deleted")).unwrap();
         let revision = crate::kit::rig::wait_for("a new history", || async {
             let revision = write(&client, 1).await;
@@ -223,6 +223,9 @@ fn a_member_begins_again_if_its_history_is_deleted_or_its_end_is_damaged() {
         fs::write(store.root().join(segments.last().unwrap()), "").unwrap();
         start(&mut cluster).await;
         store.wait_for(write(&cluster.client(0), 1).await).await;
+        // Without its head, nothing proves that the old history is this cluster's.
+        assert_has(&store.refused("show", &[]), &["its end cannot be read"]);
+        store.ok("close", &["--history", super::id(&history)]);
         assert_eq!(store.show(&[]), keys(&cluster.client(0), 0).await);
     });
 }

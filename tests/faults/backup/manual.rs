@@ -17,15 +17,15 @@ use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, CREDENTIALS, S3Server};
 use crate::project::chart::Release;
 
-struct Machine {
-    name: String,
+pub struct Machine {
+    pub name: String,
     /// Its working directory. Absolute paths become relative to it.
-    dir: PathBuf,
-    client: SocketAddr,
-    peer: SocketAddr,
+    pub dir: PathBuf,
+    pub client: SocketAddr,
+    pub peer: SocketAddr,
 }
 
-fn machines(store: &Store, names: [&str; 3]) -> [Machine; 3] {
+pub(super) fn machines(store: &Store, names: [&str; 3]) -> [Machine; 3] {
     names.map(|name| {
         let dir = store.path(name);
         fs::create_dir(&dir).unwrap();
@@ -33,7 +33,7 @@ fn machines(store: &Store, names: [&str; 3]) -> [Machine; 3] {
     })
 }
 
-fn start(machines: &[Machine; 3], command: impl Fn(&Machine) -> Command) -> [Daemon; 3] {
+pub fn start(machines: &[Machine; 3], command: impl Fn(&Machine) -> Command) -> [Daemon; 3] {
     let mut members = machines.each_ref().map(|machine| {
         let mut command = command(machine);
         command.current_dir(&machine.dir).stderr(Stdio::piped());
@@ -44,7 +44,7 @@ fn start(machines: &[Machine; 3], command: impl Fn(&Machine) -> Command) -> [Dae
 }
 
 /// Runs `lines` in a shell in `dir`. Its `helm` prints the arguments, one in each line.
-fn paste(store: &Store, dir: &Path, lines: &str) -> String {
+pub(super) fn paste(store: &Store, dir: &Path, lines: &str) -> String {
     let setup = r#"quorate() { "$0" "$@"; }; helm() { printf '%s\n' "$@"; }; URL=$1; cd "$2""#;
     let mut shell = Command::new("/bin/sh");
     shell.args(["-ec", &format!("{setup}\n{lines}"), binary(), &store.url]).arg(dir);
@@ -52,7 +52,7 @@ fn paste(store: &Store, dir: &Path, lines: &str) -> String {
 }
 
 /// The value of the only key, and the ID of the cluster.
-async fn read(member: &Daemon) -> (Vec<String>, u64) {
+pub async fn read(member: &Daemon) -> (Vec<String>, u64) {
     let read = || async {
         member.client().range(crate::kit::server::get("k")).await.map_err(|it| it.to_string())
     };
@@ -63,7 +63,11 @@ async fn read(member: &Daemon) -> (Vec<String>, u64) {
 
 /// Writes a good and a bad value, and loses all disks. Returns a time between the two, and the ID
 /// of the cluster.
-async fn disaster(store: &Store, machines: &[Machine; 3], members: [Daemon; 3]) -> (String, u64) {
+pub(super) async fn disaster(
+    store: &Store,
+    machines: &[Machine; 3],
+    members: [Daemon; 3],
+) -> (String, u64) {
     let client = &members[0].client();
     let put = |value: &'static str| {
         wait_for("a put", move || async move {
@@ -82,7 +86,7 @@ async fn disaster(store: &Store, machines: &[Machine; 3], members: [Daemon; 3]) 
     (at, cluster)
 }
 
-async fn assert_restored(members: &[Daemon; 3], old_cluster: u64) {
+pub async fn assert_restored(members: &[Daemon; 3], old_cluster: u64) {
     let (_, cluster) = read(&members[0]).await;
     assert_ne!(cluster, old_cluster);
     for member in members {
@@ -116,7 +120,8 @@ async fn follow_the_manual(data_dir: &str) {
         ("10.0.0.2:2380", &peers[1]),
         ("10.0.0.3:2380", &peers[2]),
     ];
-    let first = crate::kit::manual::command("Restoring a cluster", "utl backup restore", &changes);
+    let first =
+        crate::kit::manual::command("Restoring a cluster", "utl backup restore --from", &changes);
     let printed = paste(&store, &machines[0].dir, &first);
     for Machine { name, dir, .. } in &machines[1..] {
         let own = printed.lines().find(|line| line.contains(&format!("--name {name} ")));

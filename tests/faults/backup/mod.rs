@@ -2,6 +2,7 @@
 
 mod checks;
 mod clocks;
+mod config_file;
 mod damage;
 mod disaster;
 mod histories;
@@ -9,7 +10,6 @@ mod kubernetes;
 mod manual;
 mod outage;
 mod past;
-mod recovery;
 mod refusals;
 mod restore;
 mod second_site;
@@ -19,6 +19,7 @@ mod shipper;
 mod shipping;
 mod slips;
 mod stores;
+mod times;
 mod upgrade;
 
 use std::path::{Path, PathBuf};
@@ -32,6 +33,7 @@ use quorate_proto::{KeyValue, etcdserverpb as pb};
 use serde_json::Value;
 use tempfile::TempDir;
 
+use crate::kit::deadlines::ctl_timeouts;
 use crate::kit::process::{binary, files};
 use crate::kit::rig::client::Client;
 use crate::kit::rig::cluster::{Cluster, Options};
@@ -78,12 +80,13 @@ impl Store {
         self.dir.path().join(name)
     }
 
-    /// The sorted names of the objects in a directory that nobody changes, as far as they have
-    /// `part`.
+    /// The sorted names of the histories' objects in a directory that nobody changes, as far as
+    /// they have `part`.
     fn objects(&self, part: &str) -> Vec<String> {
         let names = files(&self.root()).into_keys().map(|name| name.display().to_string());
         // A member that is killed may leave the temporary file of a put.
-        names.filter(|name| name.contains(part) && !name.contains('#')).collect()
+        let is_wanted = |name: &String| !name.contains('#') && !name.starts_with("records/");
+        names.filter(|name| name.contains(part) && is_wanted(name)).collect()
     }
 
     /// Members that will ship to this store.
@@ -134,6 +137,14 @@ impl Store {
         let said = text(&[&output.stdout[..], &output.stderr].concat());
         assert!(matches!(output.status.code(), Some(1 | 2)), "{task} {args:?}: {output:?}");
         said
+    }
+
+    /// Runs printed commands in a shell.
+    fn paste(&self, lines: &str) -> String {
+        let mut shell = Command::new("/bin/sh");
+        let script = format!("quorate() {{ \"$0\" \"$@\"; }}; URL=$1\n{lines}");
+        shell.args(["-ec", &script]).arg(&self.program).arg(&self.url);
+        succeeded(&self.run(shell))
     }
 
     /// Makes a private key in the file `name`, and returns the public key.
@@ -208,10 +219,7 @@ impl Store {
         let output = self.tool("restore", &[&flags.each_ref().map(|it| &**it), args].concat());
         let commands = succeeded(&output);
         assert_eq!(commands.lines().count(), cluster.members.len() - 1, "{commands}");
-        let mut shell = Command::new("/bin/sh");
-        let script = format!("quorate() {{ \"$0\" \"$@\"; }}\n{commands}");
-        shell.args(["-ec", &script]).arg(&self.program);
-        assert_eq!(succeeded(&self.run(shell)), "");
+        assert_eq!(self.paste(&commands), "");
         let said = text(&output.stderr);
         after(after(&said, "the state is that of "), "+00:00, revision ")
             .split(',')
@@ -235,6 +243,17 @@ impl Store {
 async fn start(cluster: &mut Cluster) {
     cluster.heal();
     cluster.wait_ready().await;
+}
+
+fn doctor(cluster: &Cluster, node: usize) -> String {
+    let mut doctor = Command::new(binary());
+    doctor.env_clear().env("TZ", "UTC").args([
+        "ctl",
+        "doctor",
+        "--endpoints",
+        &cluster.client_url(node),
+    ]);
+    text(&doctor.args(ctl_timeouts()).output().unwrap().stdout)
 }
 
 /// Kills all members, and removes their disks.

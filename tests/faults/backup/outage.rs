@@ -94,16 +94,20 @@ fn a_store_that_hangs_or_refuses_holds_up_no_start_write_or_stop() {
     let proxy = S3Proxy::before(&server, 0);
     let store = Store::at(s3::url(proxy.address, "outage"));
     rig::run(async {
-        let mut cluster = store.prepare(1, Options::default().with(&[OFTEN]));
+        let flags = [OFTEN, "--backup-check-interval=200ms"];
+        let mut cluster = store.prepare(1, Options::default().with(&flags));
         proxy.set(&[Fault::Hang]);
         start(&mut cluster).await;
-        for fault in [Fault::Hang, Fault::AccessDenied, Fault::CutRequest, Fault::Hang] {
+        for fault in
+            [Fault::Hang, Fault::NotFound, Fault::AccessDenied, Fault::CutRequest, Fault::Hang]
+        {
             proxy.set(&[fault]);
             assert_serves(&cluster).await;
             proxy.set(&[Fault::None]);
             store.wait_for(cluster.client(0).revision().await.unwrap()).await;
             wait_until(&cluster, "unshipped_age_seconds", |age| age == 0.0).await;
         }
+        assert_eq!(metric(&cluster, 0, "quorate_backup_flaws_total").await, 0.0);
         proxy.set(&[Fault::Hang]);
         write(&cluster.client(0), 5).await;
         cluster.terminate(0).await;
@@ -127,8 +131,7 @@ fn a_store_without_conditional_puts_is_refused_unless_the_url_accepts_it() {
         start(&mut cluster).await;
         cluster.wait_logged(0, 0, "the store ignores conditional puts").await;
         assert_serves(&cluster).await;
-        let [history] = &store.histories()[..] else { panic!("{}", store.ok("list", &[])) };
-        assert_eq!(history["bytes"], 0, "{history}");
+        assert_has(&store.refused("list", &[]), &["has no backup"]);
 
         cluster.kill(0);
         cluster.members[0].args = vec![format!("--backup-to={}&unsafe-overwrite=true", store.url)];

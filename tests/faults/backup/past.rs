@@ -34,7 +34,7 @@ fn keys_are_shown_and_compared_behind_a_compaction() {
 
         assert_eq!(store.show(&["--at", &time]), before);
         assert_eq!(store.show(&["--revision", &since]), before);
-        assert_eq!(store.show(&["--at", "0s ago"]), keys(&client, 0).await);
+        assert_eq!(store.show(&["--at", "now"]), keys(&client, 0).await);
         let shown = store.tool("show", &["--at", &time, "/app/"]);
         assert_eq!(
             text(&shown.stdout),
@@ -85,11 +85,13 @@ fn keys_are_reverted_to_a_time_in_an_encrypted_backup() {
         assert_has(&done, &[&format!("revision {revision}: 0 to create, 1 to update")]);
         assert_eq!(value().await, old);
 
-        // A second attempt has to aim at the same state, so the advice has no relative time.
-        store.wait_for(client.revision().await.unwrap()).await;
+        // A second attempt has to aim at the same state, so the advice has an absolute time.
+        let time = format!("@{}", quorate_backup::time::now() / 1000 + 1);
+        tokio::time::sleep(std::time::Duration::from_millis(1100)).await;
+        store.wait_for(client.put("later", "").await.unwrap()).await;
         let options = Options { is_direct: true, ..Options::default() };
         let empty = Cluster::start(Program::Quorate, 1, options).await;
-        let partial = revert(&empty, &[key, "--at", "0s ago", "--max-request-bytes=1000"]);
+        let partial = revert(&empty, &[key, "--at", &time, "--max-request-bytes=1000"]);
         assert_has(&text(&partial.stderr), &["is incomplete", "again with --at 20"]);
     });
 }

@@ -272,7 +272,7 @@ fn a_restored_cluster_gets_new_member_ids_unless_it_is_given_the_old_token() {
         assert!(!first.contains("warning"), "{first}");
         // The other member agrees, also if it has only the flags that pin the state.
         let history = super::after(&command, "--new-history ").split(' ').next().unwrap();
-        assert_has(&command, &[&format!("--initial-cluster-token {history} ")]);
+        assert_has(&command, &[&format!("--initial-cluster-token {history}\n")]);
         let other = ["--name=b", "--initial-advertise-peer-urls=http://127.0.0.1:1"];
         let (_, second) = restore(&[&other[..], &["--new-history", history]].concat());
         assert_eq!(ids(&second), ids(&first));

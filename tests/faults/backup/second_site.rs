@@ -1,12 +1,8 @@
 //! Tests docs/operations/second-site.md: a restore onto other machines, followed by the return of
 //! the old ones.
 
-use std::process::Command;
-
-use super::{OFTEN, Store, assert_has, keys, start, succeeded, text, write};
-use crate::kit::deadlines::ctl_timeouts;
+use super::{OFTEN, Store, assert_has, doctor, keys, start, write};
 use crate::kit::manual::command;
-use crate::kit::process::binary;
 use crate::kit::rig::cluster::{Cluster, Options};
 use crate::kit::rig::{self, wait_for};
 use crate::kit::scenario::metric;
@@ -20,10 +16,7 @@ async fn assert_warns_of_a_rival(cluster: &Cluster) {
         (rivals == 1.0).then_some(()).ok_or(format!("{rivals} rivals"))
     })
     .await;
-    let mut doctor = Command::new(binary());
-    doctor.env_clear().args(["ctl", "doctor", "--endpoints", &cluster.client_url(leader)]);
-    doctor.args(ctl_timeouts());
-    assert_has(&text(&doctor.output().unwrap().stdout), &["Another cluster with the same past"]);
+    assert_has(&doctor(cluster, leader), &["would ask which history is meant"]);
 }
 
 #[test]
@@ -50,18 +43,12 @@ fn a_second_site_is_restored_by_the_manual_and_both_notice_when_the_first_return
         ];
         // The names are replaced first, since a temporary path may hold one.
         let changes = [&changes[1..], &changes[..1]].concat();
-        let paste = |lines: &str| {
-            let mut shell = Command::new("/bin/sh");
-            let script = format!("quorate() {{ \"$0\" \"$@\"; }}; URL=$1\n{lines}");
-            shell.args(["-ec", &script, binary(), &store.url]);
-            succeeded(&store.run(shell))
-        };
         let first = command("From the backup", "utl backup restore", &changes);
-        let printed = paste(&format!("{first} 2>&1"));
+        let printed = store.paste(&format!("{first} 2>&1"));
         let lines = Vec::from_iter(printed.lines().filter(|line| !line.is_empty()));
         let [.., "on m2:", second, "on m1:", third] = lines[..] else { panic!("{printed}") };
         assert!(second.starts_with("quorate utl backup restore --name m2 "), "{second}");
-        paste(&format!("{second}\n{third}"));
+        store.paste(&format!("{second}\n{third}"));
 
         let swap = |cluster: &mut Cluster| {
             let [_, one, other] = &mut cluster.members[..] else { unreachable!() };
@@ -80,7 +67,6 @@ fn a_second_site_is_restored_by_the_manual_and_both_notice_when_the_first_return
 
         start(&mut old).await;
         assert_warns_of_a_rival(&old).await;
-        write(&old.client(0), 1).await;
         assert_warns_of_a_rival(&new).await;
     });
 }

@@ -10,7 +10,8 @@ use crate::kit::rig::{self, wait_for};
 use crate::kit::s3::{self, Fault, S3Proxy, S3Server};
 use crate::kit::scenario::fill;
 
-const FAULTS: [Fault; 6] = [
+const FAULTS: [Fault; 7] = [
+    Fault::NotFound,
     Fault::InternalError,
     Fault::SlowDown,
     Fault::CutRequest,
@@ -46,13 +47,15 @@ async fn survives_faults(server: S3Server) {
     proxy.set(&[&FAULTS[..], &[Fault::None; 12]].concat());
     assert_eq!(store.restore(&cluster, &[]), last);
     proxy.set(&[Fault::None]);
+    let oldest = direct.histories()[0]["first"].take();
     cluster.options = Options::default().with(&[OFTEN, "--backup-retention=1s"]);
     start(&mut cluster).await;
     assert_eq!(keys(&cluster.client(0), 0).await, state);
     // Retention shortens the new history, and leaves the one before the restore alone.
-    let before = direct.histories().remove(0);
     let revision = write(&cluster.client(0), 1).await;
     let first = number(&direct.wait_for(revision).await["first"]["revision"]);
+    let before = direct.histories().remove(0);
+    assert_eq!(before["first"], oldest);
     wait_for("the first snapshot to expire", || async {
         let history = direct.wait_for(write(&cluster.client(0), 1).await).await;
         tokio::time::sleep(std::time::Duration::from_millis(200)).await;

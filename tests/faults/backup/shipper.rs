@@ -11,11 +11,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use quorate_backup::keys::PrivateKey;
 use quorate_backup::ship::{
-    Options, Restored, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
+    About, Options, Role, Shipper, SnapshotWriter, Source, SpooledSnapshot, StateAt, Tap,
 };
 use quorate_backup::store::{Failure, Listing, MemoryStore, Store, StoreError};
 use quorate_core::backup::backlog::{AppliedEntry, Backlog};
 use quorate_core::backup::layout::HistoryId;
+use quorate_core::backup::succession::Restored;
 use quorate_core::backup::upkeep::Thresholds;
 use quorate_core::backup::{Head, Point};
 use quorate_proto::raftpb;
@@ -29,12 +30,15 @@ const DAY_MS: i64 = 86_400_000;
 struct Bucket {
     objects: MemoryStore,
     requests: Mutex<Vec<String>>,
-    /// Requests that contain the text fail. A put is refused as existing instead.
+    /// Requests that contain the text fail. A put ignores that, but is refused as existing if
+    /// the failure is transient.
     fault: Mutex<Option<(String, Failure)>>,
     /// The delays of the next replies that list the histories.
     delays: Mutex<VecDeque<Duration>>,
-    /// Origins cannot be read until a history's folder is listed, as if they were created then.
-    has_late_origins: AtomicBool,
+    /// Reads that contain the text find no object.
+    hidden: Mutex<Option<String>>,
+    /// A deletion of several objects ends after half of them.
+    cuts_deletes: AtomicBool,
 }
 
 impl Bucket {
@@ -48,6 +52,10 @@ impl Bucket {
 
     fn fail(&self, part: &str, kind: Failure) {
         *self.fault.lock().unwrap() = Some((part.to_owned(), kind));
+    }
+
+    fn archive(&self, name: &str) {
+        self.fail(&format!("get {name}"), Failure::Archived);
     }
 
     fn names(&self, part: &str) -> Vec<String> {
@@ -64,13 +72,14 @@ impl Bucket {
 #[tonic::async_trait]
 impl Store for Bucket {
     async fn create(&self, name: &str, object: Bytes) -> Result<bool, StoreError> {
-        let folder = name.split('/').nth(1).unwrap();
-        Ok(self.note(format!("put {folder}")).is_ok() && self.objects.create(name, object).await?)
+        let is_refused =
+            self.note(format!("put {name}")).is_err_and(|it| it.kind == Failure::Transient);
+        Ok(!is_refused && self.objects.create(name, object).await?)
     }
 
     async fn get(&self, name: &str) -> Result<Option<Bytes>, StoreError> {
         self.note(format!("get {name}"))?;
-        if name.ends_with("/origin") && self.has_late_origins.load(Ordering::Relaxed) {
+        if self.hidden.lock().unwrap().as_ref().is_some_and(|part| name.contains(part)) {
             return Ok(None);
         }
         self.objects.get(name).await
@@ -78,9 +87,6 @@ impl Store for Bucket {
 
     async fn list(&self, folder: &str) -> Result<Listing, StoreError> {
         self.note(format!("list {folder} after {:020}", 0))?;
-        if !folder.is_empty() {
-            self.has_late_origins.store(false, Ordering::Relaxed);
-        }
         let listing = self.objects.list(folder).await;
         let delay = self.delays.lock().unwrap().pop_front_if(|_| folder.is_empty());
         if let Some(delay) = delay {
@@ -99,6 +105,10 @@ impl Store for Bucket {
     }
 
     async fn delete(&self, names: &[String]) -> Result<(), StoreError> {
+        if names.len() > 1 && self.cuts_deletes.load(Ordering::Relaxed) {
+            self.objects.delete(&names[..names.len() / 2]).await?;
+            return Err(StoreError { text: "cut".to_owned(), kind: Failure::Lasting });
+        }
         self.objects.delete(names).await
     }
 }
@@ -133,7 +143,11 @@ impl Source for Member {
     }
 
     fn state(&self) -> StateAt {
-        StateAt { index: self.index.get(), items: 0, digests: Box::new(Default::default) }
+        StateAt { index: self.index.get(), keys: 0, items: 0, digests: Box::new(Default::default) }
+    }
+
+    fn about(&self) -> About {
+        About::default()
     }
 
     async fn catch_up(&self) -> bool {
@@ -211,6 +225,8 @@ impl Member {
                 changes: None,
                 time,
                 is_write: true,
+                is_milestone: false,
+                is_late: false,
             }]);
             sleep(pause).await;
         }
@@ -291,7 +307,7 @@ async fn an_archived_object_is_replaced_within_one_interval() {
         let member = Member::new();
         let work = async {
             member.write(110, MINUTE).await;
-            member.bucket.fail(&member.bucket.names(kind)[0], Failure::Archived);
+            member.bucket.archive(&member.bucket.names(kind)[0]);
             for wait in [HOUR, 5 * HOUR] {
                 sleep(wait).await;
                 assert_eq!(member.bucket.names("/snapshots/").len(), 2, "{kind}");
@@ -309,7 +325,7 @@ async fn a_start_passes_over_a_history_that_it_cannot_read() {
         member.run_and_write(2, MINUTE).await;
         member.bucket.fail(member.bucket.names("/origin")[0].split('/').next().unwrap(), kind);
         if kind == Failure::Archived {
-            member.bucket.fail(&member.bucket.names("/origin")[0], kind);
+            member.bucket.archive(&member.bucket.names("/origin")[0]);
         } else {
             member.run_and_write(2, MINUTE).await;
             assert_eq!(member.bucket.names("/origin").len(), 1, "it may be encrypted");
@@ -326,7 +342,7 @@ async fn a_flawed_snapshot_from_the_future_leads_to_a_new_history() {
     let mut member = Member { ahead_ms: DAY_MS, ..Member::new() };
     member.run_and_write(1, MINUTE).await;
     member.ahead_ms = 0;
-    member.bucket.fail(&member.bucket.names("/parts/")[0], Failure::Archived);
+    member.bucket.archive(&member.bucket.names("/parts/")[0]);
     member.run(sleep(5 * HOUR)).await;
     assert_eq!(["/origin", "/snapshots/"].map(|it| member.bucket.names(it).len()), [2, 3]);
 }
@@ -343,11 +359,11 @@ async fn a_store_that_spoils_every_snapshot_gets_one_in_an_interval() {
 #[tokio::test(start_paused = true)]
 async fn a_lasting_conflict_is_retried_as_a_failure() {
     needs::require!(Slow);
-    for put in ["put log", "put origin"] {
+    for put in ["/log/0", "put records/0"] {
         let member = Member::new();
         member.bucket.fail(put, Failure::Transient);
         member.run_and_write(2, MINUTE).await;
-        let tries = member.bucket.take(put, "").len();
+        let tries = member.bucket.take("put", put).len();
         assert!((20..80).contains(&tries), "{put}: {tries}");
     }
 }
@@ -389,10 +405,12 @@ async fn a_history_that_a_flaw_has_ended_expires() {
     member.options.retention = Some(4 * HOUR);
     member.run_and_write(3, MINUTE).await;
     let origin = member.bucket.names("/origin").remove(0);
-    member.bucket.objects.0.lock().remove(&origin);
+    member.bucket.objects.0.lock().get_mut(&origin).unwrap().truncate(9);
     for is_kept in [true, false] {
         member.run_and_write(3, HOUR - MINUTE).await;
-        assert_eq!(member.bucket.names(origin.trim_end_matches("origin")).is_empty(), !is_kept);
+        let left = member.bucket.names(origin.trim_end_matches("origin"));
+        assert_eq!(left.len() > 1, is_kept, "{left:?}");
+        assert!(left.iter().any(|name| name.contains("/log/")), "its seal stays");
     }
 }
 
@@ -408,7 +426,7 @@ async fn retention_keeps_the_snapshot_before_a_damaged_one() {
     let snapshots = member.bucket.names("/snapshots/");
     assert_eq!(snapshots.len(), 2);
     member.run_and_write(1, 2 * HOUR + MINUTE).await;
-    member.bucket.fail(&member.bucket.names("/parts/")[1], Failure::Archived);
+    member.bucket.archive(&member.bucket.names("/parts/")[1]);
     member.run_and_write(1, MINUTE).await;
     for (pause, kept) in [(3 * HOUR + MINUTE, 1), (4 * HOUR, 0)] {
         member.run_and_write(1, pause).await;
@@ -423,7 +441,8 @@ async fn a_clock_that_is_ahead_at_a_gap_expires_no_history() {
     member.run_and_write(3, MINUTE).await;
     let oldest = member.bucket.names("/snapshots/").remove(0);
     for ahead_ms in [0, 30 * DAY_MS] {
-        member.bucket.fail(&member.bucket.names("/log/").pop().unwrap(), Failure::Archived);
+        let origin = member.bucket.names("/origin").pop().unwrap();
+        member.bucket.archive(&origin);
         member.ahead_ms = ahead_ms;
         member.run_and_write(3, MINUTE).await;
     }
@@ -455,13 +474,16 @@ async fn a_member_with_an_old_listing_begins_no_second_history() {
     assert_eq!(next.bucket.names("/origin").len(), 1);
 }
 
+fn note() -> Restored {
+    let (history, parent) = (HistoryId::new(DAY_MS, 1), HistoryId::new(0, 1));
+    Restored { history, parent, revision: Some(1), open: Vec::new() }
+}
+
 /// A shipper's thread may stall at any of its listings, while another member begins.
 #[tokio::test(start_paused = true)]
 async fn a_late_reply_to_a_listing_begins_no_second_history() {
-    let restored = Restored { history: HistoryId::new(DAY_MS, 1), parent: HistoryId::new(0, 1) };
-    // Only the longer delay ends in another minute, which has another first ID.
-    for (restored, delay) in [(None, MINUTE), (None, MINUTE / 2), (Some(restored), MINUTE / 2)] {
-        for earlier in 0..3 {
+    for (restored, delay) in [(None, MINUTE), (Some(note()), MINUTE / 2)] {
+        for earlier in 0..2 {
             let mut member = Member::new();
             member.options.restored = restored.clone();
             let delays = std::iter::repeat_n(Duration::ZERO, earlier).chain([delay]);
@@ -482,9 +504,8 @@ async fn a_late_reply_to_a_listing_begins_no_second_history() {
 #[tokio::test(start_paused = true)]
 async fn two_clusters_of_one_restore_command_have_a_history_each() {
     let mut first = Member::new();
-    let history = HistoryId::new(DAY_MS, 1);
-    first.options.restored =
-        Some(Restored { history: history.clone(), parent: HistoryId::new(0, 1) });
+    let history = note().history;
+    first.options.restored = Some(note());
     let options = Options { cluster: 2, ..first.options.clone() };
     let second = Member { bucket: first.bucket.clone(), options, ..Member::new() };
     first.run_and_write(1, MINUTE).await;
@@ -494,16 +515,62 @@ async fn two_clusters_of_one_restore_command_have_a_history_each() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_origin_that_comes_after_its_folder_begins_no_second_history() {
+async fn a_store_that_calls_every_object_missing_ends_no_history() {
     let member = Member::new();
-    member.run_and_write(1, MINUTE).await;
-    let origins = member.bucket.names("/origin");
-    member.bucket.take("", "");
-    member.bucket.has_late_origins.store(true, Ordering::Relaxed);
-    member.run_and_write(1, MINUTE).await;
-    // The origin was missing in both searches for candidates, and in the last look before a begin.
-    let requests = member.bucket.take("", origins[0].trim_end_matches("/origin"));
-    assert_eq!(requests.iter().position(|it| it.starts_with("list")), Some(3), "{requests:?}");
-    assert_eq!(member.bucket.names("/origin"), origins);
-    assert_eq!(member.bucket.names("/log/").len(), 1, "the second write has to be shipped");
+    member.run_and_write(10, MINUTE).await;
+    *member.bucket.hidden.lock().unwrap() = Some(String::new());
+    member.run_and_write(10, MINUTE).await;
+    member.bucket.hidden.lock().unwrap().take();
+    let work = async {
+        member.write(1, MINUTE).await;
+        *member.bucket.hidden.lock().unwrap() = Some(String::new());
+        member.write(10, MINUTE).await;
+    };
+    member.run(work).await;
+    let counts = ["records/0", "/origin", "/snapshots/"].map(|it| member.bucket.names(it).len());
+    assert_eq!(counts, [1; 3]);
+    assert!(member.bucket.names("/log/").pop().unwrap().ends_with("0031"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_only_copy_of_merged_segments_stays_whatever_its_read_returns() {
+    for is_hidden in [true, false] {
+        let mut member = Member::new();
+        member.options.thresholds.merge_objects = 4;
+        member.bucket.cuts_deletes.store(true, Ordering::Relaxed);
+        let work = async {
+            while member.bucket.names("/merged/").is_empty() {
+                member.write(1, Duration::from_secs(5)).await;
+            }
+            let merged = member.bucket.names("/merged/").remove(0);
+            match is_hidden {
+                true => *member.bucket.hidden.lock().unwrap() = Some(merged.clone()),
+                false => {
+                    drop(member.bucket.objects.0.lock().insert(merged.clone(), "<html>".into()))
+                }
+            }
+            member.write(5, Duration::from_secs(5)).await;
+            assert_eq!(member.bucket.names(&merged).len(), 1);
+        };
+        member.run(work).await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_lost_object_is_replaced_within_a_minute() {
+    for (kind, at) in [("/snapshots/", 0), ("/parts/", 0), ("/log/", 1), ("/log/", 3)] {
+        let member = Member::new();
+        let work = async {
+            member.write(5, 2 * MINUTE).await;
+            let (lost, before) =
+                (member.bucket.names(kind).remove(at), member.bucket.names("/snapshots/"));
+            member.bucket.objects.0.lock().remove(&lost);
+            sleep(MINUTE).await;
+            assert!(
+                member.bucket.names("/snapshots/").iter().any(|it| !before.contains(it)),
+                "{lost}"
+            );
+        };
+        member.run(work).await;
+    }
 }

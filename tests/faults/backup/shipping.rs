@@ -240,7 +240,8 @@ fn retention_keeps_the_chain_and_what_is_not_its_own() {
         }
         let expired = store.refused("show", &["--history", own, "--revision", &first.to_string()]);
         assert_has(&expired, &["does not have revision", &format!("revision {kept} to")]);
-        assert_has(&store.ok("verify", &[]), &["the backup is sound", "is not Quorate's"]);
+        let verified = store.ok("verify", &["--history", own]);
+        assert_has(&verified, &["the backup is sound", "is not Quorate's"]);
         assert!(strangers.iter().all(|path| path.exists()));
         assert_eq!(store.ok("show", &["--history", &other, "--keys-only"]), "first\n");
     });

@@ -123,7 +123,10 @@ fn tools_do_not_list_merged_segments_and_get_past_histories_that_they_may_not_re
         destroy(&mut cluster);
         start(&mut cluster).await;
         let new = direct.wait_for_history("a new one", |it| id(it) != id(&old)).await;
-        assert_has(&store.refused("show", &[]), &[&format!("{} cannot be read", id(&new))]);
+        assert_has(
+            &store.refused("show", &[]),
+            &[&format!("{} is left out", id(&new)), "2 histories are open"],
+        );
         assert_eq!(store.show(&["--history", id(&old)]), state);
     });
 }
@@ -150,5 +153,22 @@ fn odd_names_in_a_directory_stop_neither_members_nor_tools() {
         let listed = store.tool("list", &[]);
         assert_has(&succeeded(&listed), &["/log/caf", "/log/Icon", "/log/circle"]);
         assert_has(&text(&listed.stderr), &["caf", "is not Quorate's"]);
+    });
+}
+
+#[test]
+fn a_restored_cluster_ships_where_a_missing_object_is_forbidden() {
+    needs::require!(Slow, S3Servers);
+    rig::run(async {
+        let server = S3Server::minio();
+        let proxy = S3Proxy::before(&server, 0);
+        proxy.set(&[Fault::DeniedIfMissing]);
+        let store = Store::at(s3::url(proxy.address, "prod"));
+        let (mut cluster, _) = store.member(&[OFTEN]).await;
+        destroy(&mut cluster);
+        store.restore(&cluster, &[]);
+        start(&mut cluster).await;
+        write(&cluster.client(0), 1).await;
+        store.assert_has_all(&cluster.client(0)).await;
     });
 }

@@ -27,7 +27,7 @@ fn a_backup_of_release_0_3_0_restores() {
 
 #[test]
 #[ignore = "needs the program of release 0.3.0 or later in UPGRADE_FROM"]
-fn a_rolling_upgrade_continues_the_history() {
+fn a_rolling_upgrade_and_the_way_back_continue_the_history() {
     let old =
         PathBuf::from(std::env::var_os("UPGRADE_FROM").expect("UPGRADE_FROM names a program"));
     rig::run(async {
@@ -57,5 +57,16 @@ fn a_rolling_upgrade_continues_the_history() {
             store.assert_has_all(&cluster.client(0)).await;
             assert_eq!(store.histories().len(), 1);
         }
+        for node in 0..3 {
+            cluster.terminate(node).await;
+            cluster.members[node].binary = Some(store.program.clone());
+            cluster.members[node].args.pop();
+            start(&mut cluster).await;
+            cluster.let_lead(node).await;
+            store.wait_for(write(&cluster.client(node), 10).await).await;
+        }
+        store.program = binary().into();
+        store.assert_has_all(&cluster.client(0)).await;
+        assert_eq!(store.histories().len(), 1);
     });
 }

@@ -131,7 +131,7 @@ async fn restored(mut old: Cluster, backup: &str) -> Cluster {
             ("http://10.0.0.1:2380", &member.peer_url),
             ("$CLUSTER", &initial),
         ];
-        let restore = command("Restoring a snapshot", "snapshot restore", &changes);
+        let restore = command("Restoring a snapshot", "--name m1", &changes);
         run(&old, &restore).unwrap();
     }
     (0..3).for_each(|node| cluster.run(node));

@@ -5,6 +5,7 @@
 //! tests show that no property is violated with all rules on, and that one is with any rule off.
 //! The ignored tests have the large bounds, and `scripts/check-models` runs them.
 
+pub mod backup;
 pub mod check;
 pub mod founding;
 pub mod lease;

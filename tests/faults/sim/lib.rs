@@ -63,6 +63,8 @@ pub enum Kind {
     Membership,
     /// A member that is put back, which only some of its peers can tell
     Witnesses,
+    /// A backup through restores, forced clusters, rollbacks, copies of disks and foundings
+    Backups,
 }
 
 /// What a run is like.
@@ -97,12 +99,13 @@ pub fn run(seed: u64, options: &Options) -> Result<Report, Violation> {
         (Some(Kind::Leases), _) => operator::leases::life(seed),
         (Some(Kind::Membership), _) => operator::membership::life(seed),
         (Some(Kind::Witnesses), _) => operator::witnesses::life(seed),
+        (Some(Kind::Backups), _) => operator::backups::life(seed),
         (None, digit @ (5 | 6)) => {
-            let kinds = match digit {
-                5 => [Kind::Leases, Kind::Membership, Kind::Witnesses],
-                _ => [Kind::Founders, Kind::Locks, Kind::Priorities],
+            let kinds: &[Kind] = match digit {
+                5 => &[Kind::Leases, Kind::Membership, Kind::Witnesses],
+                _ => &[Kind::Founders, Kind::Locks, Kind::Priorities, Kind::Backups],
             };
-            run(seed, &Options { kind: Some(kinds[(seed / 10 % 3) as usize]), ..options })
+            run(seed, &Options { kind: Some(kinds[seed as usize / 10 % kinds.len()]), ..options })
         }
         _ => on_own_thread(seed, move || scenario::run(seed, &options)),
     }

@@ -135,6 +135,9 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     let revision = page.create("other", "").await;
     member.api().kv.compact(pb::CompactionRequest { revision, physical: true }).await.unwrap();
 
+    // Only a later write shows that the backup has all writes up to the moment.
+    let later = json!({ "key": b64("other"), "moment": "now" });
+    page.poll("backup/get", later, |reply| reply["entry"].is_object()).await;
     let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
     let plan = page.ok("revert/plan", revert.clone()).await;
     assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);

@@ -66,7 +66,7 @@ const FAULTS: &[(&str, &[&str])] = &[
         ],
     ),
     ("etcd-no-store", &["QuorateBackupBehind", "QuorateBackupFails", "QuorateBackupUnchecked"]),
-    ("etcd-gap", &["QuorateBackupGap", "QuorateBackupFlawed"]),
+    ("etcd-gap", &["QuorateBackupGap", "QuorateBackupAmbiguous", "QuorateBackupFlawed"]),
     ("etcd-tls", &["QuorateCertificateExpires", "QuorateTlsFilesNotRead"]),
     (
         "etcd-pki",
@@ -450,7 +450,8 @@ fn each_fault_fires_its_alerts_and_a_healthy_day_none() {
         }
         let to = |path: &str| format!("--backup-to=file://{}", dir.path().join(path).display());
         let no_store = member(&[&to("unmounted/backup")]).await;
-        let gap = member(&[&to("backup"), "--backup-interval=10ms"]).await;
+        let gap =
+            member(&[&to("backup"), "--backup-interval=10ms", "--backup-check-interval=1s"]).await;
 
         let limits =
             crate::features::limits::Rules::new("- {name: one, prefix: \"\", max-keys: 1}");
@@ -568,11 +569,14 @@ fn dead_members_fire_their_own_alerts_and_no_others() {
     });
 }
 
-/// Deletes the backup of a member that is written to, again and again.
+/// Deletes the backup of a member that is written to, again and again. Another cluster's
+/// history takes its place.
 async fn lose_backup(client: Client, store: PathBuf) {
     loop {
         // The member may be adding an object.
         fs::remove_dir_all(&store).ok();
+        fs::create_dir_all(store.join("20261224-170000-1a2b3c4d")).ok();
+        tokio::time::sleep(Duration::from_secs(3)).await;
         for _ in 0..5 {
             client.put("written", "").await.ok();
             tokio::time::sleep(Duration::from_secs(1)).await;

@@ -1,5 +1,7 @@
 //! Runs committed entries through the state machine, and collects their results and effects.
 
+use std::sync::atomic::Ordering;
+
 use failpoint::failpoint;
 use quorate_core::apply::{Effects, Fatal, Kind, Outcome};
 use quorate_core::backup::backlog::Recorder;
@@ -40,6 +42,10 @@ impl Applier {
         self.machine.hear(&shared.reachable.releases(), &mut applied.effects);
         let mut recorder = self.deps.backup.as_ref().map(|_| Recorder::new(&self.machine));
         let mut recorded = Vec::new();
+        // A new leader commits the entries of its term itself.
+        let own_term = shared.is_leading().then(|| shared.raft.term.load(Ordering::Acquire));
+        let tap = self.deps.backup.as_ref();
+        let is_current = tap.and_then(|it| it.is_current(shared.leader_changes(), shared.now()));
         for entry in entries {
             match entry.r#type() {
                 raftpb::EntryType::EntryNormal => failpoint!("beforeApplyOneEntryNormal"),
@@ -63,14 +69,15 @@ impl Applier {
             }
             if let Some(recorder) = &mut recorder {
                 let events = &applied.effects.events;
-                recorded.push(recorder.record(&self.machine, entry, outcome.id, events));
+                let is_late = !is_current.unwrap_or(own_term == Some(entry.term));
+                recorded.push(recorder.record(&self.machine, entry, &outcome, events, is_late));
             }
             if std::mem::take(&mut applied.effects.followed_etcd) {
                 self.warn_followed_etcd(entry.index);
                 // A restore replays by Quorate's own rules, so the backup needs a new snapshot.
                 if let Some(backup) = &self.deps.backup {
-                    recorded.clear();
-                    backup.replaced(&self.machine, shared.unix_ms());
+                    backup.push(std::mem::take(&mut recorded));
+                    backup.break_off();
                 }
             }
             self.collect_result(entry, outcome, &mut applied);

@@ -16,6 +16,8 @@ use super::Shared;
 pub struct RaftView {
     /// The ID of the leader; 0 while no leader is known.
     pub leader: AtomicU64,
+    /// How often `leader` has changed, also to none.
+    leader_changes: AtomicU64,
     pub term: AtomicU64,
     /// The last committed index.
     pub committed: AtomicU64,
@@ -67,6 +69,10 @@ impl Shared {
         self.leader() == Some(self.member_id)
     }
 
+    pub fn leader_changes(&self) -> u64 {
+        self.raft.leader_changes.load(Ordering::Acquire)
+    }
+
     /// Records the leader, or 0 for none. Returns whether it changed, and whether this member was
     /// the leader before.
     pub fn set_leader(&self, leader: MemberId) -> (bool, bool) {
@@ -83,6 +89,7 @@ impl Shared {
                 times.elected = Some(self.now());
             }
             drop(times);
+            view.leader_changes.fetch_add(1, Ordering::AcqRel);
             view.announced.store(leader.0, Ordering::Release);
             view.changed.notify_waiters();
         }

@@ -9,6 +9,7 @@ use nix::errno::Errno;
 use nix::fcntl::{FcntlArg, fcntl};
 
 use crate::FileError;
+use crate::anchor_file::BACKUP_ANCHOR;
 use crate::disk::OsDisk;
 use crate::forced_file::FORCED;
 use crate::ledger_file::PROGRESS_LEDGER;
@@ -126,6 +127,7 @@ impl Source {
         // These files record facts about the WAL, which hold for its copy too.
         let of_member = [
             "snap.copy",
+            BACKUP_ANCHOR,
             FORCED,
             LINEAGE,
             PROGRESS_LEDGER,

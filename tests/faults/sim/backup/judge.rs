@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use engine_memory::Memory;
+use quorate_backup::error::BackupError;
 use quorate_backup::read::{Backup, Listed, Replica};
 use quorate_core::backup::choice::Moment;
 use quorate_core::backup::layout::Name;
@@ -16,11 +17,12 @@ use quorate_storage::offline::job::{Job, Progress};
 use tokio::time::{Instant, sleep};
 
 use super::Bucket;
-use super::ledger::{has_wrong_dates, restorable};
+use super::ledger::restorable;
 use crate::client::{Client, SUPERVISOR};
 
-/// Within this after the last fault, the backup has to have the cluster's state.
-const SHIPS_WITHIN: Duration = Duration::from_secs(60);
+/// Within this after the last fault, the backup has to have the cluster's state. A shipper may wait
+/// for 30 s of it.
+const SHIPS_WITHIN: Duration = Duration::from_secs(90);
 /// This many past revisions of each history are restored.
 const PAST_REVISIONS: usize = 2;
 
@@ -34,7 +36,7 @@ impl Progress for Silent {
 
 type Verdict = Result<(), Box<dyn Error>>;
 
-const JOB: Job<'static> =
+pub(crate) const JOB: Job<'static> =
     Job { progress: &Silent, interrupted: &|| false, lock_timeout: Duration::ZERO };
 
 /// Judges the store at the end of a life. If the cluster `serves`, the backup has to catch up with
@@ -61,8 +63,7 @@ pub async fn judge(bucket: &Bucket, serves: bool) {
         held.try_for_each(|listed| check_history(bucket, &backup, listed))
     };
     if let Err(what) = judged.await {
-        let names: Vec<String> = bucket.objects.0.lock().keys().cloned().collect();
-        bucket.world.violate(format!("backup: {what}\n  {}", names.join("\n  ")));
+        bucket.world.violate(format!("backup: {what}{}", bucket.names()));
     }
 }
 
@@ -89,21 +90,32 @@ async fn caught_up(bucket: &Bucket) -> Result<Arc<PublishedState>, String> {
     }
 }
 
-/// Restores a moment that `holder` has. The reader has to find a history by itself, unless it
-/// cannot know that the histories are those of one cluster.
+pub(crate) fn replay(
+    backup: &Backup,
+    history: &Listed,
+    moment: Moment,
+) -> Result<Replica, BackupError> {
+    let engine =
+        || Ok(NamedEngine { engine: Arc::new(Memory::new()), name: "memory", dir: PathBuf::new() });
+    backup.replay(history, moment, &engine, &JOB)
+}
+
+/// Restores a moment that `holder` has. The reader may ask for the history only after a fault that has
+/// caused a second one.
 fn restore(
     bucket: &Bucket,
     backup: &Backup,
     holder: &Listed,
     moment: Moment,
 ) -> Result<Replica, Box<dyn Error>> {
-    let ledger = bucket.ledger.borrow();
-    let is_unrelated =
-        ledger.foundings > 1 || (ledger.histories() > 1 && has_wrong_dates(&bucket.world));
-    let history = backup.find(is_unrelated.then_some(&holder.span.id), moment, &JOB)?;
-    let engine =
-        || Ok(NamedEngine { engine: Arc::new(Memory::new()), name: "memory", dir: PathBuf::new() });
-    let replica = backup.replay(history, moment, &engine, &JOB)?;
+    let history = match backup.find(None, moment, &JOB) {
+        Err(BackupError::Refused(_)) if bucket.ledger.borrow().histories() > 1 => {
+            bucket.world.count("backup: history named");
+            backup.find(Some(&holder.span.id), moment, &JOB)?
+        }
+        found => found?,
+    };
+    let replica = replay(backup, history, moment)?;
     let (revision, keys) = (replica.point.revision, replica.range(b"\0", b"\0"));
     let keys = keys.collect::<Result<Vec<_>, _>>()?;
     let due = bucket.world.history.borrow().at(b"\0", b"\0", revision);

@@ -6,8 +6,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use bytes::Bytes;
 use quorate_backup::frame::{Content, Frame};
 use quorate_backup::store::MemoryStore;
-use quorate_core::backup::layout::{HistoryId, LogName, Name};
-use quorate_core::backup::{Cause, Origin};
+use quorate_core::backup::layout::{HistoryId, LogName, Name, RECORDS};
+use quorate_core::backup::records::{Beginning, Record};
 
 use crate::machine::connection::Caller;
 use crate::world::World;
@@ -16,7 +16,8 @@ use crate::world::World;
 pub(super) struct Ledger {
     /// For each history, its start and the ends of its segments.
     ends: BTreeMap<HistoryId, BTreeSet<u64>>,
-    pub foundings: usize,
+    /// Whether only one cluster ships, so that its log only grows.
+    pub has_one_cluster: bool,
     /// Manifests that arrived behind a later snapshot. Retention may have taken their parts and
     /// their log.
     pub overtaken: BTreeSet<String>,
@@ -40,7 +41,7 @@ fn contents(name: &str, object: &Bytes) -> impl Iterator<Item = Content> + use<>
 pub(super) fn restorable(store: &MemoryStore) -> BTreeMap<HistoryId, u64> {
     let objects = store.0.lock();
     let (mut reached, mut segments) = (BTreeMap::<HistoryId, u64>::new(), BTreeSet::new());
-    for (name, object) in &*objects {
+    for (name, object) in objects.iter().filter(|(name, _)| !name.starts_with(RECORDS)) {
         let (id, parsed) = parse(name);
         for content in contents(name, object) {
             match (parsed, content) {
@@ -65,17 +66,10 @@ pub(super) fn restorable(store: &MemoryStore) -> BTreeMap<HistoryId, u64> {
     reached
 }
 
-/// Whether the members' dates may be years apart. Retention and the choice among unrelated
-/// histories go by dates.
-pub(super) fn has_wrong_dates(world: &World) -> bool {
-    let counts = world.counts.borrow();
-    ["fault: clock jumps", "fault: clocks begin anew"].iter().any(|it| counts.0.contains_key(it))
-}
-
 impl Ledger {
     pub fn new(has_small_backlog: bool) -> Self {
-        let (ends, foundings, overtaken) = Default::default();
-        Ledger { ends, foundings, overtaken, may_have_gaps: has_small_backlog }
+        let (ends, overtaken) = Default::default();
+        Ledger { ends, has_one_cluster: true, overtaken, may_have_gaps: has_small_backlog }
     }
 
     /// The number of histories that were begun.
@@ -92,7 +86,16 @@ impl Ledger {
         name: &str,
         is_created: bool,
     ) -> Result<(), String> {
-        let ((id, parsed), objects) = (parse(name), store.0.lock());
+        let objects = store.0.lock();
+        if name.starts_with(RECORDS) {
+            return match Frame::first(name, objects[name].clone()).map(|frame| frame.content) {
+                Ok(Content::Record(Record { begins: Some(it), .. })) if is_created => {
+                    self.begin(world, from, it)
+                }
+                _ => Ok(()),
+            };
+        }
+        let (id, parsed) = parse(name);
         let is_segment = matches!(parsed, Name::Log(LogName { level: 0, .. }));
         if !is_created {
             if is_segment {
@@ -101,7 +104,6 @@ impl Ledger {
             return Ok(());
         }
         match contents(name, &objects[name]).next().expect("an object has a frame") {
-            Content::Origin(origin) => return self.begin(world, from, id, &origin),
             Content::Segment(segment) if is_segment => {
                 let ends = self.ends.entry(id).or_default();
                 if ends.last() == Some(&segment.after.index) {
@@ -125,12 +127,15 @@ impl Ledger {
                 if self.ends.get(&id).and_then(BTreeSet::last).is_none_or(|end| *end < index) {
                     return Err(format!("{name} is ahead of its history"));
                 }
-                let is_later = |other: &String| matches!(parse(other), (of, Name::Snapshot(it)) if of == id && it.point.index > index);
+                let is_later = |other: &String| {
+                    !other.starts_with(RECORDS)
+                        && matches!(parse(other), (of, Name::Snapshot(it)) if of == id && it.point.index > index)
+                };
                 if objects.keys().any(is_later) {
                     self.overtaken.insert(name.to_owned());
                 }
             }
-            Content::Rows { .. } | Content::Clock(_) => {}
+            Content::Record(_) | Content::Origin(_) | Content::Rows { .. } | Content::Clock(_) => {}
             // Nothing here damages an object. Only the retention of another history can take one
             // away.
             Content::Check(check) if check.flaws > 0 && self.histories() == 1 => {
@@ -141,31 +146,18 @@ impl Ledger {
         Ok(())
     }
 
-    fn begin(
-        &mut self,
-        world: &World,
-        from: Caller,
-        id: HistoryId,
-        origin: &Origin,
-    ) -> Result<(), String> {
-        // A probe may land after its history has expired.
-        if self.ends.contains_key(&id) {
-            return Ok(());
-        }
+    fn begin(&mut self, world: &World, from: Caller, begun: Beginning) -> Result<(), String> {
         // A member has no entries from before its WAL, or from before a snapshot that it has
         // received.
         self.may_have_gaps |=
             from.has_restarted || world.network.summary().0.0.contains_key("snapshot sent");
-        // A member cannot see an origin that is still on its way.
-        let is_first_seen = world.counts.borrow().0.keys().any(|it| it.starts_with("fault: store"));
-        match origin.cause {
-            Cause::Founding if self.ends.is_empty() || is_first_seen || self.may_have_gaps => {
-                self.foundings += 1;
+        if !self.ends.is_empty() && self.has_one_cluster {
+            if !self.may_have_gaps {
+                return Err(format!("no fault explains {begun:?}"));
             }
-            Cause::Gap if self.may_have_gaps => world.count("backup: gap"),
-            _ => return Err(format!("no fault explains history {id}: {origin:?}")),
+            world.count("backup: gap");
         }
-        self.ends.insert(id, [origin.start.entry.index].into());
+        self.ends.insert(begun.history, [begun.origin.start.entry.index].into());
         Ok(())
     }
 
@@ -185,8 +177,7 @@ impl Ledger {
             }
         }
         let after = restorable(store);
-        let is_excused = self.histories() > 1 && has_wrong_dates(world);
-        match after.values().max() >= before.values().max() || is_excused {
+        match after.values().max() >= before.values().max() || !self.has_one_cluster {
             true => Ok(()),
             false => Err(format!("deleting {names:?} leaves {after:?} of {before:?} to restore")),
         }

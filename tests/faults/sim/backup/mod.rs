@@ -4,7 +4,7 @@
 //! the store, and `judge.rs` reads the final backup as an operator would. [`script`] kills a member
 //! at a chosen request.
 
-mod judge;
+pub(crate) mod judge;
 mod ledger;
 pub mod script;
 mod store;
@@ -67,6 +67,28 @@ pub fn prepare(world: &Rc<World>, seed: u64, life: Duration) -> Option<Rc<Bucket
     let bucket = Bucket::open(world, settings, faults, random.fork());
     spawn_local(disturb(bucket.clone(), random, end));
     Some(bucket)
+}
+
+/// Gives all `worlds` one store, whose requests sometimes fail. Several clusters may ship to it.
+pub(crate) fn share(worlds: &[&Rc<World>], mut random: Rng) -> Rc<Bucket> {
+    let settings = Settings {
+        interval: Duration::from_millis(random.u64(50..300)),
+        retention: Some(Duration::from_secs(4)),
+        check_interval: Duration::from_secs(2),
+        backlog_bytes: SMALL_BACKLOG / 2,
+        thresholds: Thresholds { replay_bytes: 1 << 20, merge_objects: 4, object_bytes: 1 << 14 },
+        key: None,
+    };
+    let faults = Faults::Replies { percent: [0, 2][random.usize(0..2)] };
+    let bucket = Bucket::open(worlds[0], settings, faults, random);
+    bucket.ledger.borrow_mut().has_one_cluster = false;
+    for world in &worlds[1..] {
+        let (models, mut machines) = (worlds[0].machines.borrow(), world.machines.borrow_mut());
+        for (model, machine) in models.iter().zip(&mut *machines) {
+            (machine.config, machine.backup) = (model.config.clone(), model.backup.clone());
+        }
+    }
+    bucket
 }
 
 /// Begins outages, and stops shippers, until `end`.

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::time::Duration;
 
 use fastrand::Rng;
-use quorate_core::backup::layout::{LogName, Name};
+use quorate_core::backup::layout::{LogName, Name, RECORDS};
 use quorate_core::backup::upkeep::Thresholds;
 use tokio::task::spawn_local;
 use tokio::time::sleep;
@@ -41,6 +41,7 @@ pub struct Kill {
 pub(super) fn step(call: &Call) -> &'static str {
     match call {
         Call::Get(_) | Call::List(_) => AT_A_READ,
+        Call::Create(name) if name.starts_with(RECORDS) => "fault: killed at a record",
         Call::Create(name) => match parse(name).1 {
             Name::Origin => "fault: killed at an origin",
             Name::Log(LogName { level: 0, .. }) => "fault: killed at a segment",

@@ -30,19 +30,26 @@ pub(super) enum Faults {
         percent: u32,
         end: Instant,
     },
+    /// This many of the requests lose their reply.
+    Replies {
+        percent: u32,
+    },
     Scripted(Option<Kill>),
 }
 
 /// The store of a life.
 pub struct Bucket {
     pub(super) world: Rc<World>,
-    pub(super) objects: Arc<MemoryStore>,
+    pub(crate) objects: Arc<MemoryStore>,
     pub(super) ledger: RefCell<Ledger>,
     pub(super) key: Cell<Option<PrivateKey>>,
     pub(super) faults: Cell<Faults>,
     pub(super) random: RefCell<Rng>,
     /// For each machine, the end of its outage.
     away_until: RefCell<Vec<Instant>>,
+    pub(crate) is_away: Cell<bool>,
+    /// Whether it answers half of the reads as if the object did not exist.
+    pub(crate) hides_objects: Cell<bool>,
     requests: Cell<u64>,
 }
 
@@ -68,6 +75,8 @@ impl Bucket {
             faults: Cell::new(faults),
             random: RefCell::new(random),
             away_until: RefCell::new(vec![Instant::now(); world.machines.borrow().len()]),
+            is_away: Cell::new(false),
+            hides_objects: Cell::new(false),
             requests: Cell::new(0),
         });
         let serving = bucket.clone();
@@ -77,6 +86,11 @@ impl Bucket {
             }
         });
         bucket
+    }
+
+    /// The names of all objects, for a report.
+    pub(crate) fn names(&self) -> String {
+        self.objects.0.lock().keys().flat_map(|name| ["\n  ", name]).collect()
     }
 
     /// Fails the requests of a machine, or of all, for some time.
@@ -94,13 +108,20 @@ impl Bucket {
         let number = self.requests.replace(self.requests.get() + 1);
         world.note(FxBuildHasher.hash_one((from.at, &call, age())));
         sleep(Duration::from_millis(random.u64(1..10))).await;
-        if Instant::now() < self.away_until.borrow()[from.at] {
+        if self.is_away.get() || Instant::now() < self.away_until.borrow()[from.at] {
             return;
+        }
+        if self.hides_objects.get() && matches!(call, Call::Get(_)) && random.bool() {
+            return drop(reply.send(Answer::default()));
         }
         let is_faulty = match self.faults.get() {
             Faults::Random { percent, end } => {
                 Instant::now() < end && !world.calm.get() && random.u32(0..100) < percent
             }
+            Faults::Replies { percent } if random.u32(0..100) < percent => {
+                return drop(self.execute(from, &call, object).await);
+            }
+            Faults::Replies { .. } => false,
             Faults::Scripted(kill) => {
                 world.count(script::REQUEST);
                 if let Some(kill) = kill.filter(|kill| kill.request == number) {
@@ -146,6 +167,10 @@ impl Bucket {
                 crash(world, &mut random, from.at, power);
                 sleep(delay).await;
                 world.count("fault: store takes a request of the dead");
+            }
+            Some(6 | 7) if matches!(call, Call::Get(_)) => {
+                world.count("fault: store calls an object missing");
+                return drop(reply.map(|reply| reply.send(Answer::default())));
             }
             Some(8) => {
                 world.count("fault: store slow");

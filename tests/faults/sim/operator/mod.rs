@@ -4,6 +4,7 @@
 //! or a rollback discards part of the history. Members that still have that part are
 //! [`Standing::Former`], and all others must pass the usual checks.
 
+pub(crate) mod backups;
 pub mod founders;
 pub mod leases;
 pub mod lives;

@@ -61,7 +61,7 @@ impl Operator {
 }
 
 /// Also returns the newest revision.
-fn rows(engine: &dyn Engine) -> Result<(Batch, i64), EngineError> {
+pub(super) fn rows(engine: &dyn Engine) -> Result<(Batch, i64), EngineError> {
     let (view, mut rows) = (engine.view()?, Batch::default());
     for table in
         Table::ALL.into_iter().filter(|it| ![Table::Members, Table::MembersRemoved].contains(it))
@@ -75,7 +75,7 @@ fn rows(engine: &dyn Engine) -> Result<(Batch, i64), EngineError> {
     Ok((rows, newest.map_or(1, |(revision, _)| revision.main)))
 }
 
-fn write(machine: &Machine, mut rows: Batch) -> Result<(), Box<dyn Error>> {
+pub(super) fn write(machine: &Machine, mut rows: Batch) -> Result<(), Box<dyn Error>> {
     let members = founders(&machine.config.cluster.initial, &machine.config.cluster.token)?;
     let log = initial_log(&members, own(&members, &machine.name));
     let voters: Vec<u64> = members.keys().map(|id| id.0).collect();

@@ -4,11 +4,12 @@ use quorate_sim::backup::script::{self, AT_A_READ, Kill, REQUEST};
 
 use super::{live_all, number};
 
-const STEPS: [&str; 11] = [
+const STEPS: [&str; 12] = [
     "a deletion of segments",
     "a manifest",
     "a merge",
     "a part",
+    "a record",
     "a second merge",
     "a segment",
     "an origin",

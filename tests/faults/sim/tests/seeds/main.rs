@@ -105,6 +105,7 @@ const EXPECTED: &[&str] = &[
     "fault: snapshot file damaged",
     "fault: store away",
     "fault: store away for one member",
+    "fault: store calls an object missing",
     "fault: store fails a request",
     "fault: store loses a reply",
     "fault: store slow",
@@ -253,7 +254,7 @@ fn simulated_clusters_keep_their_promises() {
     }
 }
 
-const PROCEDURES: [Kind; 9] = [
+const PROCEDURES: [Kind; 10] = [
     Kind::Mounts,
     Kind::Restores,
     Kind::Rollbacks,
@@ -263,12 +264,24 @@ const PROCEDURES: [Kind; 9] = [
     Kind::Leases,
     Kind::Membership,
     Kind::Witnesses,
+    Kind::Backups,
 ];
 
 /// The seeds of each procedure. `SIM_PROCEDURES` overrides it.
 const PROCEDURE_SEEDS: u64 = 16;
 
 const EXPECTED_OF_PROCEDURES: &[&str] = &[
+    "backup: anchor lost",
+    "backup: cluster restored",
+    "backup: cluster rolled back",
+    "backup: drill",
+    "backup: false 404s",
+    "backup: founded anew",
+    "backup: history expired",
+    "backup: outage",
+    "backup: question answered",
+    "backup: time refused",
+    "backup: time restored",
     "fault: append torn behind several changes",
     "fault: cluster put back",
     "fault: copies boot before the command",
