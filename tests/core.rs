@@ -1,5 +1,5 @@
 //! Tests that need no cluster: the pure state machines against their models, the mutant patches,
-//! the source tree's lints, and the public Rust API.
+//! the source tree's lints, and the released settings.
 
 mod compatibility {
     pub mod released;

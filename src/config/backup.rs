@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use super::Config;
 use super::error::ConfigError;
-use super::extra::Extra;
 
 /// `--backup-to`, and the settings that go with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -35,7 +35,7 @@ impl Default for Backup {
     }
 }
 
-impl Extra {
+impl Config {
     /// Parses and checks the backup's durations.
     pub(super) fn validate_backup(&mut self) -> Result<(), ConfigError> {
         let refused = |flag, value: &str, what: &str| ConfigError::FlagValue {
@@ -60,7 +60,7 @@ impl Extra {
         let kept = with_days(retention).filter(|it| it.is_zero() || it.as_secs() > 0);
         let kept = kept.ok_or_else(|| refused("backup-retention", retention, what))?;
         self.backup.retention = Some(kept).filter(|kept| !kept.is_zero());
-        // This is a warning rather than an error, because release 0.3.0 accepted such a value.
+        // Keeping everything is safe, so the member need not refuse to start.
         if self.backup.retention.take_if(|_| may_mean_months(retention)).is_some() {
             self.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
         }
@@ -111,8 +111,8 @@ mod tests {
         for text in ["7", "", "d", "-1d", "1d1d", "7 days", "1d1w", "1mo"] {
             assert_eq!(with_days(text), None, "{text}");
         }
-        let mut extra = Extra::default();
-        extra.validate_backup().unwrap();
-        assert_eq!(extra, Extra::default());
+        let mut config = Config::default();
+        config.validate_backup().unwrap();
+        assert_eq!(config, Config::default());
     }
 }

@@ -1,4 +1,4 @@
-//! The default settings. The defaults of [`Extra`] are defined next to that struct.
+//! The default settings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -32,6 +32,43 @@ impl Default for Config {
             gates: FeatureGates::default(),
             lease_checkpoint_interval: Duration::from_millis(CHECKPOINT_INTERVAL_MS),
             given: given(),
+            allow_new_cluster: true,
+            auto_repair_empty: true,
+            auto_repair_unmounted: false,
+            backup_allow_unencrypted: false,
+            backup_check_interval: Duration::from_hours(1),
+            backup_check_interval_text: "1h".to_owned(),
+            backup_check_bytes: 4 << 30,
+            console_allow_cert_common_name: false,
+            force_new_cluster_bump_amount: 0,
+            founding_record: String::new(),
+            hold_cluster_version: false,
+            limits_file: PathBuf::new(),
+            member_list_without_login: false,
+            proxy_allow_cert_common_name: false,
+            recheck_watches: true,
+            status_without_login: false,
+            under_deployer: false,
+            is_called_etcd: false,
+            warnings: Vec::new(),
+            audit: Audit::default(),
+            wal_direct_io: true,
+            enable_console: true,
+            console_beyond_loopback: false,
+            keeps_revision: false,
+            is_hold_given: false,
+            auto_repair: true,
+            scrub_interval: Duration::from_hours(24),
+            compare_interval: Duration::from_hours(1),
+            auto_promote: false,
+            fast_failover: true,
+            leader_priority: 0,
+            apply_ahead_bytes: 64 << 20,
+            disk_reserve_bytes: 64 << 20,
+            auto_defrag: true,
+            backup: backup::Backup::default(),
+            memory_budget_bytes: 0,
+            memory_limit: u64::MAX,
         }
     }
 }
@@ -230,6 +267,5 @@ fn given() -> Given {
         proxy: "off".to_owned(),
         v2_deprecation: "write-only".to_owned(),
         engine: String::new(),
-        extra: Extra::default(),
     }
 }

@@ -10,10 +10,9 @@ pub(super) const REPAIR_EMPTY: &str = "auto-repair-empty";
 
 /// Applies the defaults of `--under-deployer` to the settings that were not given.
 pub(super) fn apply_defaults(config: &mut Config, sources: &Sources) {
-    let extra = config.extra_mut();
-    if extra.under_deployer {
-        extra.hold_cluster_version |= !extra.is_hold_given;
-        extra.auto_repair_empty &= sources.set.contains(REPAIR_EMPTY);
+    if config.under_deployer {
+        config.hold_cluster_version |= !config.is_hold_given;
+        config.auto_repair_empty &= sources.set.contains(REPAIR_EMPTY);
     }
 }
 

@@ -181,9 +181,6 @@ pub enum ConfigError {
     Engine { name: String },
     #[error("quorate: engine-options: {0}")]
     EngineOption(#[from] engine_api::OptionError),
-    /// Only release 0.1 returns this error. Later releases support every setting.
-    #[error("not supported yet: {0}")]
-    Unsupported(String),
 
     // The first start of a member.
     #[error(
@@ -214,15 +211,6 @@ pub struct Unlisted {
     pub name: String,
     /// The names in the initial cluster.
     pub entered: Vec<String>,
-}
-
-/// Dereferences to the name, for compatibility with earlier releases.
-impl std::ops::Deref for Unlisted {
-    type Target = String;
-
-    fn deref(&self) -> &String {
-        &self.name
-    }
 }
 
 /// Quotes each name, so that a space or a quote within it is visible.

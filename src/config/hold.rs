@@ -21,11 +21,10 @@ impl Config {
     /// Returns how this member holds the cluster version.
     #[doc(hidden)]
     pub fn hold(&self) -> Hold {
-        let extra = self.extra();
-        match (extra.hold_cluster_version, extra.is_hold_given) {
+        match (self.hold_cluster_version, self.is_hold_given) {
             (false, false) => Hold::Default,
             (false, true) => Hold::Ended,
-            (true, false) if extra.under_deployer => Hold::Deployer,
+            (true, false) if self.under_deployer => Hold::Deployer,
             (true, _) => Hold::Asked,
         }
     }

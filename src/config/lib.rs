@@ -19,7 +19,6 @@ pub mod backup;
 mod defaults;
 mod deployer;
 pub mod error;
-mod extra;
 pub mod file;
 pub mod flags;
 pub mod gates;
@@ -32,7 +31,6 @@ pub mod notice;
 pub mod number;
 mod renamed;
 pub mod slot;
-pub mod support;
 pub mod types;
 pub mod url;
 pub mod validate;
@@ -48,7 +46,6 @@ use quorate_core::admission::MemoryPlan;
 use quorate_core::quota::Quota;
 
 pub use error::{ConfigError, Telling};
-pub use extra::Extra;
 pub use gates::{FeatureGates, Gate};
 #[doc(hidden)]
 pub use hold::Hold;
@@ -92,30 +89,97 @@ pub struct Config {
     /// above. Internal to Quorate's crates: this may change in any release.
     #[doc(hidden)]
     pub given: Given,
+
+    // The settings that etcd lacks.
+    /// Whether a member without a WAL may bootstrap a new cluster.
+    pub allow_new_cluster: bool,
+    /// Whether a member with an empty directory copies the data of a peer.
+    pub auto_repair_empty: bool,
+    /// Whether a repair proceeds even if the member's volume appears not to be mounted.
+    pub auto_repair_unmounted: bool,
+    /// Whether a member without a public key continues an encrypted backup.
+    pub backup_allow_unencrypted: bool,
+    /// The time between two checks of the backup.
+    pub backup_check_interval: Duration,
+    /// A string like the backup's other durations, so that a configuration file can say `1h`.
+    pub backup_check_interval_text: String,
+    /// The bytes per day that the checks may download to verify checksums.
+    pub backup_check_bytes: u64,
+    /// Whether a visitor of the console acts as the user that its connection's certificate names.
+    pub console_allow_cert_common_name: bool,
+    /// How far `--force-new-cluster` raises the revision. 0 selects the default, unless a flag, a
+    /// variable or a key has set it.
+    pub force_new_cluster_bump_amount: u64,
+    /// The Kubernetes ConfigMap that records that the cluster has been founded. Empty for none.
+    pub founding_record: String,
+    /// Whether to keep any cluster version, so that a rollback to etcd stays possible. That of an
+    /// older etcd is also kept with false, unless a flag, a variable or a key has set it.
+    pub hold_cluster_version: bool,
+    /// The file with the limits by prefix, user and address. Empty for none.
+    pub limits_file: PathBuf,
+    /// Whether any client may list the members while authentication is on.
+    pub member_list_without_login: bool,
+    /// Whether the v3 clients of `--proxy` act as the user that its certificate names.
+    pub proxy_allow_cert_common_name: bool,
+    /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
+    pub recheck_watches: bool,
+    /// Whether any client may ask for the status while authentication is on.
+    pub status_without_login: bool,
+    /// Whether a deployer for etcd manages the member, which changes some defaults.
+    pub under_deployer: bool,
+    /// Whether the program was started under the name `etcd`. The command line sets this field.
+    pub is_called_etcd: bool,
+    /// Log lines for which [`Notice`] has no variant.
+    pub warnings: Vec<String>,
+    /// See [`Config::audit`].
+    pub audit: Audit,
+    /// See [`Config::wal_direct_io`].
+    pub wal_direct_io: bool,
+    /// See [`Config::console`].
+    pub enable_console: bool,
+    /// Whether `enable-console` was set although other machines can reach the member.
+    pub console_beyond_loopback: bool,
+    /// Whether `force-new-cluster-bump-amount` was set to 0.
+    pub keeps_revision: bool,
+    /// Whether `hold-cluster-version` was set, to either value.
+    pub is_hold_given: bool,
+    /// Whether damaged or lost data is replaced by a copy from a peer.
+    pub auto_repair: bool,
+    /// See [`Config::scrub_interval`].
+    pub scrub_interval: Duration,
+    /// See [`Config::compare_interval`].
+    pub compare_interval: Duration,
+    /// Whether this member, as a learner, requests its own promotion once it has caught up.
+    pub auto_promote: bool,
+    /// Whether followers elect at once when the leader is known to be gone.
+    pub fast_failover: bool,
+    /// The member with the highest priority is to lead.
+    pub leader_priority: i64,
+    /// See [`Config::apply_ahead_bytes`].
+    pub apply_ahead_bytes: u64,
+    /// The disk space that is kept for deletes and compactions.
+    pub disk_reserve_bytes: u64,
+    /// Whether the member returns free pages to the disk by itself.
+    pub auto_defrag: bool,
+    /// See [`Config::backup`].
+    pub backup: backup::Backup,
+    /// See [`Config::memory_plan`].
+    pub memory_budget_bytes: u64,
+    /// The memory limit of the cgroup, or the machine's RAM. The daemon sets this field.
+    pub memory_limit: u64,
 }
 
 impl Config {
-    /// Returns the settings that have no field or method in `Config`.
-    pub fn extra(&self) -> &Extra {
-        &self.given.extra
-    }
-
-    /// Returns a mutable reference to the settings that have no field or method in `Config`.
-    pub fn extra_mut(&mut self) -> &mut Extra {
-        &mut self.given.extra
-    }
-
     /// Whether the WAL is written with `O_DIRECT`, where the file system supports it. Never with
     /// `--unsafe-no-fsync`, because a direct write waits for the disk.
     pub fn wal_direct_io(&self) -> bool {
-        self.extra().wal_direct_io && !self.storage.unsafe_no_fsync
+        self.wal_direct_io && !self.storage.unsafe_no_fsync
     }
 
     /// Whether the web console is served on the client ports. By default, the console is served
     /// only if no other machine can reach the member.
     pub fn console(&self) -> bool {
-        self.extra().enable_console
-            && (self.extra().console_beyond_loopback || self.is_on_loopback())
+        self.enable_console && (self.console_beyond_loopback || self.is_on_loopback())
     }
 
     /// Whether all listen URLs are loopback addresses or unix sockets.
@@ -129,63 +193,48 @@ impl Config {
     }
 
     /// How far `--force-new-cluster` raises the revision, if an amount was given.
-    #[doc(hidden)]
     pub fn bump_amount(&self) -> Option<u64> {
-        let amount = self.extra().force_new_cluster_bump_amount;
-        (amount > 0 || self.extra().keeps_revision).then_some(amount)
-    }
-
-    /// Whether damaged or lost data is replaced by a copy from a peer.
-    pub fn auto_repair(&self) -> bool {
-        self.extra().auto_repair
+        let amount = self.force_new_cluster_bump_amount;
+        (amount > 0 || self.keeps_revision).then_some(amount)
     }
 
     /// Whether a new or emptied data directory gets etcd's own database file.
-    #[doc(hidden)]
     pub fn wants_etcd_files(&self) -> bool {
         let is_chosen = !self.given.engine.is_empty() || !self.storage.engine_options.is_empty();
-        !is_chosen && (self.extra().hold_cluster_version || self.extra().is_called_etcd)
+        !is_chosen && (self.hold_cluster_version || self.is_called_etcd)
     }
 
     /// The settings of the audit log; `None` without one.
     pub fn audit(&self) -> Option<&Audit> {
-        Some(&self.extra().audit).filter(|audit| !audit.path.as_os_str().is_empty())
+        Some(&self.audit).filter(|audit| !audit.path.as_os_str().is_empty())
     }
 
     /// Returns how the memory budget is divided.
-    #[doc(hidden)]
     pub fn memory_plan(&self) -> MemoryPlan {
-        match self.extra().memory_budget_bytes {
-            0 => MemoryPlan::within(self.extra().memory_limit),
+        match self.memory_budget_bytes {
+            0 => MemoryPlan::within(self.memory_limit),
             bytes => MemoryPlan::new(bytes as usize),
         }
     }
 
     /// Returns `--apply-ahead-bytes`, capped at the raft log's share of the memory budget.
-    #[doc(hidden)]
     pub fn apply_ahead_bytes(&self) -> usize {
-        self.extra().apply_ahead_bytes.min(self.memory_plan().raft_log as u64) as usize
+        self.apply_ahead_bytes.min(self.memory_plan().raft_log as u64) as usize
     }
 
     /// The time between scrubs of this member's files; `None` for never.
     pub fn scrub_interval(&self) -> Option<Duration> {
-        Some(self.extra().scrub_interval).filter(|interval| !interval.is_zero())
+        Some(self.scrub_interval).filter(|interval| !interval.is_zero())
     }
 
     /// The time between comparisons of this member's state with its peers; `None` for never.
     pub fn compare_interval(&self) -> Option<Duration> {
-        Some(self.extra().compare_interval).filter(|interval| !interval.is_zero())
+        Some(self.compare_interval).filter(|interval| !interval.is_zero())
     }
 
     /// The settings of continuous backup; `None` if it is off.
-    #[doc(hidden)]
     pub fn backup(&self) -> Option<&backup::Backup> {
-        Some(&self.extra().backup).filter(|backup| !backup.to.is_empty())
-    }
-
-    /// Whether this member, as a learner, requests its own promotion once it has caught up.
-    pub fn auto_promote(&self) -> bool {
-        self.extra().auto_promote
+        Some(&self.backup).filter(|backup| !backup.to.is_empty())
     }
 }
 
@@ -212,9 +261,6 @@ impl MemberSettings {
         self.data_dir.join("member").join("snap")
     }
 }
-
-/// The name of [`MemberSettings`] in release 0.1.
-pub type Member = MemberSettings;
 
 /// Raft's timing, and the limits of its snapshots and log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -601,9 +647,6 @@ pub struct Given {
     pub v2_deprecation: String,
     /// Empty means the engine found in the data directory, or else the default.
     pub engine: String,
-    /// This field is not raw input. It is here because a new field in [`Config`] would break struct
-    /// literals in other programs. Use [`Config::extra`].
-    extra: Extra,
 }
 
 /// The default peer URL.

@@ -84,12 +84,12 @@ fn load_with(
         sources.notices.push(Notice::FileUsed { path: path.into() });
         override_file(own_flags, env, &mut config, sources)?;
     }
-    config.extra_mut().is_hold_given = sources.set.contains(hold::FLAG);
+    config.is_hold_given = sources.set.contains(hold::FLAG);
     deployer::apply_defaults(&mut config, sources);
-    config.extra_mut().console_beyond_loopback =
+    config.console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
-    config.extra_mut().keeps_revision = sources.set.contains(flags::BUMP_AMOUNT)
-        && config.extra().force_new_cluster_bump_amount == 0;
+    config.keeps_revision =
+        sources.set.contains(flags::BUMP_AMOUNT) && config.force_new_cluster_bump_amount == 0;
     sources.renamed.apply(&mut config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {
         if sources.set.contains(flag) {
@@ -100,7 +100,7 @@ fn load_with(
     }
     validate::validate(&mut config, sources)?;
     validate::resolve(&mut config, sources, surroundings.default_host)?;
-    if config.extra().hold_cluster_version {
+    if config.hold_cluster_version {
         // This notice recommends a flag that the etcd being replaced may not have.
         sources.notices.retain(|notice| *notice != Notice::OnePort);
     }

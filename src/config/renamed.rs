@@ -200,7 +200,7 @@ impl Renamed {
             };
             // During a hold, a rollback is possible, and the old etcd may refuse the new name. So
             // that name is given only after the hold.
-            let (hold, holds) = (config.hold(), config.extra().hold_cluster_version);
+            let (hold, holds) = (config.hold(), config.hold_cluster_version);
             let instead = |switch| match hold {
                 Hold::Deployer | Hold::Asked => KEEP.to_owned(),
                 // Only the data tells whether this member holds a version.

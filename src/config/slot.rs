@@ -185,8 +185,7 @@ impl Slot<'_> {
         }
         match self {
             Slot::Bool(slot) => {
-                **slot =
-                    super::yaml::boolean(value).ok_or_else(|| wanted("true or false", value))?;
+                **slot = value.as_bool().ok_or_else(|| wanted("true or false", value))?;
             }
             Slot::Uint(slot) => {
                 **slot = whole(value)

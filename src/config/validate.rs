@@ -73,24 +73,24 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     if config.listen.transport_threads > super::TRANSPORT_THREADS_MAX {
         return Err(ConfigError::TransportThreads(config.listen.transport_threads));
     }
-    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.extra().memory_budget_bytes) {
+    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.memory_budget_bytes) {
         return Err(ConfigError::FlagValue {
             flag: "memory-budget-bytes",
-            value: config.extra().memory_budget_bytes.to_string(),
+            value: config.memory_budget_bytes.to_string(),
             what: format!(
                 "want at least {} bytes, or 0 to let the member choose",
                 MemoryPlan::TOTAL_MIN
             ),
         });
     }
-    if config.extra().force_new_cluster_bump_amount > bump::AMOUNT_MAX {
+    if config.force_new_cluster_bump_amount > bump::AMOUNT_MAX {
         return Err(ConfigError::FlagValue {
             flag: "force-new-cluster-bump-amount",
-            value: config.extra().force_new_cluster_bump_amount.to_string(),
+            value: config.force_new_cluster_bump_amount.to_string(),
             what: format!("want at most {}; {} is enough", bump::AMOUNT_MAX, bump::ADVISED_AMOUNT),
         });
     }
-    let super::extra::Extra { apply_ahead_bytes, disk_reserve_bytes, .. } = *config.extra();
+    let Config { apply_ahead_bytes, disk_reserve_bytes, .. } = *config;
     for (flag, bytes) in
         [("apply-ahead-bytes", apply_ahead_bytes), ("disk-reserve-bytes", disk_reserve_bytes)]
     {
@@ -100,7 +100,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             return Err(ConfigError::FlagValue { flag, value: bytes.to_string(), what });
         }
     }
-    let record = &config.extra().founding_record;
+    let record = &config.founding_record;
     if !record.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.')) {
         let what = "want the name of a ConfigMap: lower-case letters, digits, - and .".to_owned();
         return Err(ConfigError::FlagValue {
@@ -109,7 +109,7 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
             what,
         });
     }
-    config.extra_mut().validate_backup()?;
+    config.validate_backup()?;
     ticks(config)?;
     if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
         return Err(ConfigError::NoAdvertise);
@@ -220,7 +220,7 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
 /// Rejects audit settings that cannot work, so that a member never runs without the audit log that
 /// its operator expects.
 fn audit(config: &Config) -> Result<(), ConfigError> {
-    let audit = &config.extra().audit;
+    let audit = &config.audit;
     let refuse = |flag, value: &str, what: &str| {
         Err(ConfigError::FlagValue { flag, value: value.to_owned(), what: what.to_owned() })
     };

@@ -19,8 +19,6 @@ const TOO_DEEP: &str = "too many maps and lists inside each other";
 const VALUES_MAX: usize = 100_000;
 /// The maximum number of [`repair`] calls per file. The file is parsed again after each.
 const REPAIRS_MAX: usize = 1000;
-/// The start of the private-use characters that replace control characters during parsing.
-const MASK: u32 = 0x10_ff00;
 
 /// An error in the encoding, syntax or structure of a YAML file.
 #[derive(thiserror::Error, Debug)]
@@ -28,34 +26,9 @@ pub enum YamlError {
     #[error("its bytes are no {0} text: save it as UTF-8")]
     Encoding(&'static str),
     #[error("{}, in line {} column {}", .0.info(), .0.marker().line(), .0.marker().col() + 1)]
-    Syntax(saphyr_parser::ScanError),
+    Syntax(ScanError),
     #[error("{what}, in line {line} column {column}")]
     Structure { what: &'static str, line: usize, column: usize },
-}
-
-/// Keeps the parser's own error, which [`repair`] needs.
-enum ParseError {
-    Syntax(ScanError),
-    Other(YamlError),
-}
-
-impl From<YamlError> for ParseError {
-    fn from(error: YamlError) -> Self {
-        ParseError::Other(error)
-    }
-}
-
-impl ParseError {
-    fn into_public(self) -> YamlError {
-        match self {
-            ParseError::Syntax(error) => {
-                let at = error.marker();
-                let at = saphyr_parser::Marker::new(at.index(), at.line(), at.col());
-                YamlError::Syntax(saphyr_parser::ScanError::new(at, error.info()))
-            }
-            ParseError::Other(error) => error,
-        }
-    }
 }
 
 /// Decodes a file as UTF-8, or as UTF-16 if it has that byte-order mark, as files saved on Windows
@@ -79,37 +52,20 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
 /// Parses the first document of `text`, or returns null if there is none. For a duplicate key, the
 /// last value wins.
 pub fn parse(text: &str) -> Result<Value, YamlError> {
-    let mut text: String = text.trim_end_matches('\u{feff}').chars().map(mask).collect();
+    let mut text = text.trim_end_matches('\u{feff}').to_owned();
     for _ in 0..REPAIRS_MAX {
         match first_document(&text) {
-            Err(ParseError::Syntax(error)) => {
-                text =
-                    repair(&text, &error).ok_or_else(|| ParseError::Syntax(error).into_public())?
+            Err(YamlError::Syntax(error)) => {
+                text = repair(&text, &error).ok_or(YamlError::Syntax(error))?
             }
-            parsed => return parsed.map_err(ParseError::into_public),
+            parsed => return parsed,
         }
     }
-    first_document(&text).map_err(ParseError::into_public)
-}
-
-/// Whether the parser rejects `c` although earlier releases accepted it. NUL remains an error,
-/// because it indicates UTF-16 or corruption.
-fn needs_mask(c: char) -> bool {
-    c.is_control() && !matches!(c, '\0' | '\t' | '\n' | '\r' | '\u{85}')
-}
-
-fn mask(c: char) -> char {
-    char::from_u32(MASK + u32::from(c)).filter(|_| needs_mask(c)).unwrap_or(c)
-}
-
-fn unmask(c: char) -> char {
-    u32::from(c).checked_sub(MASK).and_then(char::from_u32).filter(|c| needs_mask(*c)).unwrap_or(c)
+    first_document(&text)
 }
 
 /// Returns the text with `error` fixed, if the error is harmless. etcd accepts a comment without a
-/// space before it, tab indentation inside brackets, and `\'` in double quotes. Earlier releases
-/// accepted a byte-order mark after the document, as `cat` leaves it, and a colon at the start of a
-/// line inside braces.
+/// space before it, tab indentation inside brackets, and `\'` in double quotes.
 fn repair(text: &str, error: &ScanError) -> Option<String> {
     let (before, after) = text.split_at_checked(error.marker().byte_offset()?)?;
     match error.kind() {
@@ -127,16 +83,6 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
                 }
             }
         }
-        ErrorKind::SimpleKeyExpected => {
-            Some(format!("{before}{}", after.strip_prefix('\u{feff}')?))
-        }
-        ErrorKind::InvalidColonPlacement => {
-            let (lines, indent) = before.rsplit_once('\n')?;
-            // This indentation is deeper than any section of a configuration file.
-            let width = 32;
-            (indent.trim().is_empty() && indent.len() < width)
-                .then(|| format!("{lines}\n{}{after}", " ".repeat(width)))
-        }
         ErrorKind::TabInBlockIndentation => {
             let lines = before.trim_end_matches([' ', '\t']);
             let end = Parser::new_from_str(lines).find_map(Result::err)?;
@@ -148,7 +94,7 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
     }
 }
 
-fn first_document(text: &str) -> Result<Value, ParseError> {
+fn first_document(text: &str) -> Result<Value, YamlError> {
     // These options match libyaml, from which etcd's parser derives.
     let options = granit_parser::options! {
         strict_indentation: false,
@@ -157,7 +103,7 @@ fn first_document(text: &str) -> Result<Value, ParseError> {
     };
     let mut builder = Builder::default();
     for event in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = event.map_err(ParseError::Syntax)?;
+        let (event, span) = event.map_err(YamlError::Syntax)?;
         if matches!(event, Event::DocumentEnd { .. }) {
             break;
         }
@@ -188,7 +134,6 @@ impl Builder {
     fn take(&mut self, event: Event<'_>) -> Result<(), &'static str> {
         match event {
             Event::Scalar { value, style, anchor_id, tag, .. } => {
-                let value: String = value.chars().map(unmask).collect();
                 self.put(scalar(&value, style.is_plain(), tag.as_deref())?, anchor_id)
             }
             Event::Alias { anchor_id: anchor, .. } => {
@@ -299,15 +244,6 @@ fn scalar(text: &str, plain: bool, tag: Option<&Tag>) -> Result<Value, &'static 
         }
         _ => text.into(),
     })
-}
-
-/// Returns the value of a boolean setting. Mixed-case words such as `TRue` are strings in YAML, but
-/// release 0.1 accepted them.
-pub(super) fn boolean(value: &Value) -> Option<bool> {
-    match value.as_str() {
-        Some(word) if resolve(word).is_string() => resolve(&word.to_ascii_lowercase()).as_bool(),
-        _ => value.as_bool(),
-    }
 }
 
 fn resolve(text: &str) -> Value {
@@ -433,22 +369,6 @@ mod tests {
         }
         // The parser has a limit of its own.
         parse(&deep(10_000)).expect_err("too deep");
-    }
-
-    #[test]
-    fn forms_that_only_earlier_releases_read_keep_their_values() {
-        for (text, same) in [
-            ("a: m\u{1b}1", r#"a: "m\e1""#),
-            ("a: 'x #\u{7f}' # \u{92}", r#"a: "x #\x7f""#),
-            ("a: 1\n\u{feff}...\n", "a: 1"),
-            ("a: 1\n\u{feff}---\nb: 2", "a: 1"),
-            ("a: {k\n: 1}", "a: {k: 1}"),
-        ] {
-            assert_eq!(parse(text).expect(text), parse(same).expect(same), "{text:?}");
-        }
-        for text in ["a: \0", "a: [k\n: 1]"] {
-            parse(text).expect_err(text);
-        }
     }
 
     #[test]

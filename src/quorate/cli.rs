@@ -201,7 +201,7 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
         }
         Err(error) => return refuse(args, &error, &notices),
     };
-    config.extra_mut().is_called_etcd = is_called_etcd(args);
+    config.is_called_etcd = is_called_etcd(args);
     let logging = match install_log(args, &config) {
         Ok(logging) => logging,
         Err(error) => {
@@ -210,7 +210,7 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
         }
     };
     notices.iter().for_each(Notice::log);
-    for warning in &config.extra().warnings {
+    for warning in &config.warnings {
         tracing::warn!("{warning}");
     }
     log_args(args);

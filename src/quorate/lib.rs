@@ -2,16 +2,16 @@
 //!
 //! # For other programs
 //!
-//! Other Rust programs may use these modules. The names and types of their public items are stable:
+//! Other Rust programs may use these modules. The changelog has the steps if an item
+//! changes:
 //!
 //! - [`cli`] and [`daemon`]: run the binary's programs, or a member in your own process.
 //! - [`config`]: etcd's flags, environment variables and configuration files.
 //! - [`logging`]: etcd's log format, built on `tracing`.
 //! - [`engines`]: the storage engines that are built in.
 //!
-//! The public items of `engine-api` and `engine-conformance` (for writing your own engine) and of
-//! `quorate-proto` (etcd's messages) are stable too. `tests/compatibility/released` uses all of
-//! them as an external program would.
+//! `engine-api` and `engine-conformance` are for writing an engine, and `quorate-proto` has etcd's
+//! messages.
 
 pub mod cli;
 mod completion;
@@ -20,7 +20,6 @@ pub mod daemon;
 pub mod local_cluster;
 #[doc(hidden)]
 pub mod signals;
-mod unstable;
 
 #[doc(inline)]
 pub use engine_built_in as engines;
@@ -28,5 +27,3 @@ pub use engine_built_in as engines;
 pub use quorate_config as config;
 #[doc(inline)]
 pub use quorate_telemetry::logging;
-#[doc(hidden)]
-pub use unstable::*;

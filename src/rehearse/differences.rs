@@ -82,9 +82,9 @@ pub fn of_data(machine: &StateMachine) -> Vec<String> {
 /// The warnings for the clients of `release`. Without `config`, the defaults count.
 pub fn for_clients(release: Version, config: Option<&Config>, has_auth: bool) -> Vec<String> {
     let is_taken_back = |id: &str| {
-        config.map(Config::extra).is_some_and(|extra| match id {
-            MEMBER_LIST => extra.member_list_without_login,
-            STATUS => extra.status_without_login,
+        config.is_some_and(|config| match id {
+            MEMBER_LIST => config.member_list_without_login,
+            STATUS => config.status_without_login,
             _ => false,
         })
     };
@@ -110,12 +110,12 @@ mod tests {
         let mut config = Config::default();
         assert!(warns(&config, true, "Patroni") && warns(&config, false, "JSON"));
         assert!(!warns(&config, false, "login"));
-        config.extra_mut().member_list_without_login = true;
+        config.member_list_without_login = true;
         config.listen.grpc_gateway = false;
         assert!(!warns(&config, true, "Patroni") && !warns(&config, true, "JSON"));
         assert!(warns(&config, true, "compaction"));
         assert!(warns(&config, true, "--status-without-login"));
-        config.extra_mut().status_without_login = true;
+        config.status_without_login = true;
         assert!(!warns(&config, true, "RabbitMQ"));
     }
 }

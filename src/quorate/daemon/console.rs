@@ -108,7 +108,7 @@ impl MemberHost {
             whitelist: Some(listed).filter(|names| !names.is_empty() && !names.contains("*")),
             demands_certificates: tls.client_cert_auth
                 || !tls.trusted_ca_file.as_os_str().is_empty(),
-            trusts_common_name: config.extra().console_allow_cert_common_name,
+            trusts_common_name: config.console_allow_cert_common_name,
             dialers: OnceLock::new(),
         }
     }

@@ -39,7 +39,7 @@ enum Other {
 
 impl FoundingRecord {
     pub(super) fn of(config: &Config) -> Option<Self> {
-        let name = &config.extra().founding_record;
+        let name = &config.founding_record;
         (!name.is_empty()).then(|| FoundingRecord { name: name.clone() })
     }
 

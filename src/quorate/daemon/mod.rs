@@ -71,7 +71,7 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
         return ExitCode::FAILURE;
     }
     memory::use_small_pages();
-    config.extra_mut().memory_limit = available_memory::limit();
+    config.memory_limit = available_memory::limit();
     let ended = run_to_end(async {
         match proxy::is_wanted(&config) {
             Ok(false) => {}
@@ -130,7 +130,7 @@ async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
 fn not_started(config: &Config, error: &StartError) -> ExitReason {
     let is_damaged = matches!(error, StartError::Unrepaired(_));
     let error = error.with_remedy();
-    if config.extra().under_deployer && !is_damaged {
+    if config.under_deployer && !is_damaged {
         // Bitnami's script deletes the data directory after a fatal line, and Quorate also refuses
         // starts on sound data, which etcd would make.
         tracing::error!(%error, "{NOT_STARTED}");

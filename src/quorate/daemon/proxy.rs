@@ -74,7 +74,7 @@ pub(super) async fn serve(
         peer_urls,
         peer_tls: tls::client_for_peers(config, Metrics::global())?,
         security: security(config),
-        lends_certificate: config.extra().proxy_allow_cert_common_name,
+        lends_certificate: config.proxy_allow_cert_common_name,
         failure_wait: Duration::from_millis(config.proxy.failure_wait_ms),
         refresh_interval: Duration::from_millis(config.proxy.refresh_interval_ms),
         dial_timeout: Duration::from_millis(config.proxy.dial_timeout_ms),

@@ -60,10 +60,10 @@ pub(super) fn settings(config: &Config) {
         "v2-deprecation" = "write-only",
         "starting an etcd server"
     );
-    if config.extra().under_deployer {
+    if config.under_deployer {
         tracing::info!(
-            "hold-cluster-version" = config.extra().hold_cluster_version,
-            "auto-repair-empty" = config.extra().auto_repair_empty,
+            "hold-cluster-version" = config.hold_cluster_version,
+            "auto-repair-empty" = config.auto_repair_empty,
             "this is Quorate {} in place of etcd, with the defaults of --under-deployer",
             env!("CARGO_PKG_VERSION")
         );
@@ -146,8 +146,8 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
     metrics.cluster_version_held.set(f64::from(u8::from(shared.holds_version())));
     let founds_alone = config.cluster.initial.len() == 1
         && config.cluster.state == quorate_config::ClusterState::New
-        && config.extra().allow_new_cluster
-        && config.extra().founding_record.is_empty();
+        && config.allow_new_cluster
+        && config.founding_record.is_empty();
     metrics.founds_alone.set(f64::from(u8::from(founds_alone)));
     if shared.holds_version() {
         match now.members.cluster_version {
@@ -158,7 +158,7 @@ pub(super) fn identity(shared: &Shared, config: &Config) {
                 );
             }
             // Under a deployer, every new member holds the version without being asked to.
-            None if config.extra().under_deployer => {}
+            None if config.under_deployer => {}
             None => tracing::warn!(
                 "--hold-cluster-version finds no cluster version yet: a member that joins holds \
                  that of its cluster, but a new cluster gets that of its members"

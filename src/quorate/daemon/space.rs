@@ -23,7 +23,7 @@ const PATIENCE_MIN: Duration = Duration::from_secs(2);
 const PATIENCE_MAX: Duration = Duration::from_secs(300);
 
 fn reserve(config: &Config) -> Reserve {
-    Reserve(config.extra().disk_reserve_bytes)
+    Reserve(config.disk_reserve_bytes)
 }
 
 fn volumes(config: &Config, disk: SharedDisk) -> Volumes {

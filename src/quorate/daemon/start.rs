@@ -157,7 +157,7 @@ impl Process {
             acquire().inspect_err(|_| directory::give_back(&data_dir))?;
         if let Some(record) = FoundingRecord::of(&config) {
             // A member that has a WAL must not found a cluster either, should it lose the WAL now.
-            config.extra_mut().allow_new_cluster =
+            config.allow_new_cluster =
                 plan == Plan::NewCluster && record.allows_founding(&config, &dialer).await;
         }
         let restart =
@@ -334,7 +334,7 @@ mod tests {
             let dir = tempfile::tempdir().expect("a directory for the test");
             let mut config = Config::default();
             config.member.data_dir = dir.path().to_owned();
-            config.extra_mut().is_called_etcd = true;
+            config.is_called_etcd = true;
             assert!(!is_adopted(&config, engine));
             let home = engine.home(dir.path()).expect("it has files");
             std::fs::create_dir_all(&home.dir).expect("made");

@@ -107,7 +107,7 @@ impl Settings {
         });
         let warnings = notices.iter().filter(|notice| notice.is_warning()).map(describe);
         let warnings = invocation.warnings.iter().cloned().chain(warnings);
-        let warnings = warnings.chain(config.extra().warnings.iter().cloned()).collect();
+        let warnings = warnings.chain(config.warnings.iter().cloned()).collect();
         let looks_up_host = notices.iter().any(|it| matches!(it, Notice::NoDefaultHost { .. }));
         Ok(Settings { invocation, config, warnings, looks_up_host })
     }

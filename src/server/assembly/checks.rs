@@ -90,10 +90,10 @@ pub fn start_checks(config: &Config, checks: &Checks) {
         actors.applier.clone(),
         checks.exit.clone(),
     ));
-    if config.extra().auto_defrag {
+    if config.auto_defrag {
         task(member.clone().defragment_when_due());
     }
-    if config.auto_promote() {
+    if config.auto_promote {
         task(auto_promote::run(member.clone(), dialer.clone()));
     }
 }

@@ -15,7 +15,7 @@ use crate::runtime::spawn::{Mailbox, Threads};
 
 /// Reads the `--limits-file`, if one is configured. An error names the offending line and rule.
 pub fn limits_file(config: &Config) -> Result<Option<LimitsFile>, String> {
-    let path = Some(&config.extra().limits_file).filter(|path| !path.as_os_str().is_empty());
+    let path = Some(&config.limits_file).filter(|path| !path.as_os_str().is_empty());
     path.map(|path| LimitsFile::load(path, config.storage.quota().live)).transpose()
 }
 

@@ -283,7 +283,8 @@ mod tests {
         let asked = quorate_config::load(&[flag], &surroundings, &mut Vec::new());
         let Ok(Asked::Serve(given)) = asked else { panic!("{asked:?}") };
         let mut config = config(is_forced);
-        *config.extra_mut() = given.extra().clone();
+        config.force_new_cluster_bump_amount = given.force_new_cluster_bump_amount;
+        config.keeps_revision = given.keeps_revision;
         config
     }
 

@@ -269,12 +269,12 @@ fn member(config: &Config, parts: &Dependencies, to: &Addresses, volumes: Volume
         election: Duration::from_millis(config.raft.election_ms),
         heartbeat: Duration::from_millis(config.raft.heartbeat_ms),
         strict_reconfig: config.cluster.strict_reconfig_check,
-        fast_failover: config.extra().fast_failover,
+        fast_failover: config.fast_failover,
         fast_keep_alive: config.gates.enabled(Gate::FastLeaseKeepAlive),
         priority_revoke: config.gates.enabled(Gate::PriorityRequest),
-        recheck_watches: config.extra().recheck_watches,
-        member_list_without_login: config.extra().member_list_without_login,
-        status_without_login: config.extra().status_without_login,
+        recheck_watches: config.recheck_watches,
+        member_list_without_login: config.member_list_without_login,
+        status_without_login: config.status_without_login,
         warning_unary: config.observe.warning_unary_request_duration,
         warning_apply: config.observe.warning_apply_duration,
     };
@@ -286,9 +286,9 @@ pub fn announcement(config: &Config) -> Announcement {
     Announcement {
         stamped_proposals: true,
         // Without pre-votes, one broken link would depose the leader.
-        fast_elections: config.extra().fast_failover && config.raft.pre_vote,
-        leader_priority: config.extra().leader_priority,
-        holds_version: config.extra().hold_cluster_version,
+        fast_elections: config.fast_failover && config.raft.pre_vote,
+        leader_priority: config.leader_priority,
+        holds_version: config.hold_cluster_version,
     }
 }
 
@@ -312,7 +312,7 @@ struct ActorFactory<'a> {
 
 impl ActorFactory<'_> {
     fn reserve(&self) -> Reserve {
-        Reserve(self.config.extra().disk_reserve_bytes)
+        Reserve(self.config.disk_reserve_bytes)
     }
 
     fn raft(
@@ -409,7 +409,7 @@ impl ActorFactory<'_> {
     }
 
     fn backlog(&self, machine: &StateMachine) -> Backlog {
-        let bytes = match self.config.extra().backup.backlog_bytes {
+        let bytes = match self.config.backup.backlog_bytes {
             0 => self.config.memory_plan().total / 4,
             bytes => usize::try_from(bytes).unwrap_or(usize::MAX),
         };
@@ -541,7 +541,7 @@ impl ActorFactory<'_> {
                 data_dir: self.config.member.data_dir.clone(),
                 wal_dir: self.config.member.wal_dir(),
                 persistent: self.persistent,
-                auto_repair: self.config.auto_repair(),
+                auto_repair: self.config.auto_repair,
                 request_timeout: self.config.raft.request_timeout(),
             },
         };

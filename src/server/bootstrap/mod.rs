@@ -130,11 +130,11 @@ impl BootstrapError {
     #[must_use]
     pub fn of_joining(self, config: &Config) -> Self {
         let names_no_peer = config.cluster.initial.len() == 1;
-        if !matches!(self, Self::NoCluster(_)) || !names_no_peer || !config.auto_repair() {
+        if !matches!(self, Self::NoCluster(_)) || !names_no_peer || !config.auto_repair {
             return self;
         }
         let forbidden = match config.cluster.state {
-            ClusterState::New if !config.extra().founding_record.is_empty() => {
+            ClusterState::New if !config.founding_record.is_empty() => {
                 ", the cluster has been founded before"
             }
             ClusterState::New => ", --allow-new-cluster is false (a new cluster needs true once)",
@@ -176,7 +176,7 @@ impl Plan {
     pub fn of(config: &Config, has_log: bool) -> Self {
         match config.cluster.state {
             _ if has_log => Plan::Restart,
-            ClusterState::New if config.extra().allow_new_cluster => Plan::NewCluster,
+            ClusterState::New if config.allow_new_cluster => Plan::NewCluster,
             ClusterState::New | ClusterState::Existing => Plan::Join,
         }
     }

@@ -76,7 +76,7 @@ impl Repair {
     /// Returns the directory whose volume is not mounted, according to the peers' records.
     pub(super) async fn unmounted_dir(&self, cluster: &Cluster<'_>) -> Option<PathBuf> {
         // If the directory awaits an accepted copy, the operator has already inspected it.
-        if self.deps.config.extra().auto_repair_unmounted || cluster.awaits().is_some() {
+        if self.deps.config.auto_repair_unmounted || cluster.awaits().is_some() {
             return None;
         }
         let now = self.with_dir(|dir| mounts(&*dir.disk, &dir.data_dir, &dir.wal_dir)).await;

@@ -232,7 +232,7 @@ impl Repair {
         }
         let config = &self.deps.config;
         let is_allowed =
-            config.auto_repair() && (config.extra().auto_repair_empty || !cluster.survey.is_empty);
+            config.auto_repair && (config.auto_repair_empty || !cluster.survey.is_empty);
         // An awaited copy is fetched even without automatic repair, because an operator has
         // requested it.
         if !is_allowed && cluster.awaits().is_none() {
@@ -240,7 +240,7 @@ impl Repair {
                 // The peers are queried only to learn the member ID for the error message.
                 cluster.poll(&self.deps.dialer, BTreeMap::new()).await;
             }
-            return Err(if config.auto_repair() { Refusal::Empty } else { Refusal::Disabled });
+            return Err(if config.auto_repair { Refusal::Empty } else { Refusal::Disabled });
         }
         // The operator wants this member's data, and a repair would replace it.
         if self.deps.config.cluster.force_new {

@@ -57,7 +57,7 @@ pub(super) struct Remedies<'a> {
 impl Remedies<'_> {
     pub(super) fn of(&self, finding: &Finding, refusal: &Refusal) -> String {
         let commands = self.commands(finding, refusal);
-        if self.config.extra().founding_record.is_empty() {
+        if self.config.founding_record.is_empty() {
             return commands;
         }
         // A pod has no shell, and all pods have the same flags.

@@ -34,8 +34,6 @@ use std::sync::atomic::{AtomicU8, Ordering};
 use journal::SOCKET as JOURNAL_SOCKET;
 use quorate_config::{Log, LogLevel, LogOutput};
 
-/// The name of this module in release 0.2.
-pub use self::rate_limit as seldom;
 pub use error_chain::with_causes;
 pub use line::{List, list};
 pub use logger::Logger;

@@ -7,7 +7,7 @@ use std::net::{SocketAddr, TcpStream};
 use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 
-use quorate::metrics::CATALOGUE;
+use quorate_telemetry::metrics::CATALOGUE;
 
 use super::fields::Fields;
 use crate::kit::ports::free_address;

@@ -157,10 +157,10 @@ fn in_source(folder: &str, before: &str, after: &[char]) -> BTreeSet<String> {
     found
 }
 
-/// The program cannot list these, and a test of each needs a request or a type.
+/// The program cannot list these, and a test of each needs a request.
 #[test]
 #[ignore = "scripts/release runs it"]
-fn routes_and_rust_items_are_listed_by_hand() {
+fn routes_are_listed_by_hand() {
     let mut lacking = Vec::new();
     let mut demand = |file: &str, prefix: &str, names: BTreeSet<String>| {
         let text = read(file);
@@ -178,8 +178,5 @@ fn routes_and_rust_items_are_listed_by_hand() {
     let mut routes = in_source("src/console/api", "\n        \"", &['>']);
     routes = routes.iter().filter_map(|arm| arm.strip_suffix("\" =").map(str::to_owned)).collect();
     demand("console.txt", "", routes);
-    for item in ["pub struct ", "pub enum ", "pub fn "] {
-        demand("items/engines.rs", "", in_source("engines/api", item, &[' ', '(', '<']));
-    }
     assert!(lacking.is_empty(), "add these to tests/compatibility/released: {lacking:#?}");
 }

@@ -39,7 +39,7 @@ pub fn is_ahead(world: &World, at: usize) -> bool {
 pub(crate) fn prepare(world: &World, random: &mut fastrand::Rng) {
     for machine in &mut *world.machines.borrow_mut() {
         if let Some(&bytes) = [0, 2000].get(random.usize(0..8)) {
-            machine.config.extra_mut().apply_ahead_bytes = bytes;
+            machine.config.apply_ahead_bytes = bytes;
         }
     }
 }

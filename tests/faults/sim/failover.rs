@@ -16,14 +16,14 @@ pub fn prepare(world: &World, random: &mut fastrand::Rng) {
     if random.u32(0..4) == 0 {
         world.count("leader priorities");
         for machine in machines.iter_mut() {
-            machine.config.extra_mut().leader_priority = random.i64(-1..=1);
+            machine.config.leader_priority = random.i64(-1..=1);
         }
     }
     if random.u32(0..5) == 0 {
         world.count("member that announces nothing");
         machines[0].announces = false;
-        let extra = machines[0].config.extra_mut();
-        (extra.fast_failover, extra.leader_priority) = (false, 0);
+        let config = &mut machines[0].config;
+        (config.fast_failover, config.leader_priority) = (false, 0);
     }
 }
 

@@ -114,7 +114,7 @@ pub async fn replace(world: Rc<World>, mut random: fastrand::Rng, end: Instant) 
             let mut heir = world.machines.borrow()[at].heir(&name, &members);
             // With authentication, a promotion needs the certificate of a peer, and pipes have
             // none.
-            heir.config.extra_mut().auto_promote = !world.users.get() && random.bool();
+            heir.config.auto_promote = !world.users.get() && random.bool();
             world.machines.borrow_mut()[at] = heir;
             while world.process(at).is_none() {
                 world.start(at);
@@ -301,7 +301,7 @@ pub(crate) async fn add(world: &World, at: usize, name: &str, is_learner: bool) 
 /// Makes a voter of a learner, as soon as it has caught up.
 pub(crate) async fn promote(world: &World, at: usize, name: &str) {
     let url = peer_url_of(name);
-    let by_itself = world.machines.borrow()[at].config.auto_promote();
+    let by_itself = world.machines.borrow()[at].config.auto_promote;
     loop {
         if let Some((teller, members)) = list(world, at).await {
             let member = members.iter().find(|member| member.peer_ur_ls == [url.as_str()]);

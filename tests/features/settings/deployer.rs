@@ -10,7 +10,7 @@ const HOLD: &str = "QUORATE_HOLD_CLUSTER_VERSION";
 /// Whether the version is held, and whether an empty directory is repaired.
 fn outcome(answer: Answer) -> (bool, bool) {
     let (config, _) = served(answer);
-    (config.extra().hold_cluster_version, config.extra().auto_repair_empty)
+    (config.hold_cluster_version, config.auto_repair_empty)
 }
 
 #[test]

@@ -321,31 +321,31 @@ fn a_bump_amount_of_0_differs_from_none() {
 
 #[test]
 fn the_member_list_is_opened_by_flag_variable_or_key() {
-    assert!(!flags(&[]).extra().member_list_without_login);
+    assert!(!flags(&[]).member_list_without_login);
     for config in [
         flags(&["--member-list-without-login"]),
         served(load(&[], &[("QUORATE_MEMBER_LIST_WITHOUT_LOGIN", "true")])).0,
         served(file("quorate: {member-list-without-login: true}")).0,
     ] {
-        assert!(config.extra().member_list_without_login);
+        assert!(config.member_list_without_login);
     }
 }
 
 #[test]
 fn the_console_takes_certificates_by_flag_variable_or_key() {
-    assert!(!flags(&[]).extra().console_allow_cert_common_name);
+    assert!(!flags(&[]).console_allow_cert_common_name);
     for config in [
         flags(&["--console-allow-cert-common-name"]),
         served(load(&[], &[("QUORATE_CONSOLE_ALLOW_CERT_COMMON_NAME", "true")])).0,
         served(file("quorate: {console-allow-cert-common-name: true}")).0,
     ] {
-        assert!(config.extra().console_allow_cert_common_name);
+        assert!(config.console_allow_cert_common_name);
     }
 }
 
 #[test]
 fn limits_and_the_check_of_watches_are_set_by_flag_variable_or_key() {
-    let of = |config: Config| (config.extra().limits_file.clone(), config.extra().recheck_watches);
+    let of = |config: Config| (config.limits_file.clone(), config.recheck_watches);
     assert_eq!(of(flags(&[])), ("".into(), true));
     let variables = [("QUORATE_LIMITS_FILE", "/l.yml"), ("QUORATE_RECHECK_WATCHES", "false")];
     for config in [
@@ -368,7 +368,7 @@ fn a_retention_that_may_mean_months_expires_nothing() {
             minutes,
             "{text}"
         );
-        assert_eq!(config.extra().warnings.is_empty(), minutes.is_some(), "{text}");
+        assert_eq!(config.warnings.is_empty(), minutes.is_some(), "{text}");
     }
 }
 
@@ -391,7 +391,7 @@ fn a_flag_outranks_a_variable_which_outranks_the_file() {
     assert_eq!(key(in_file, &[flag, unset], &[(VARIABLE, "variable")]), "variable");
     for (given, expected) in [(flag, "flag"), (unset, "variable")] {
         let (config, _) = served(load(&[given], &[(VARIABLE, "variable")]));
-        assert_eq!(config.extra().backup.public_key, expected, "without a file");
+        assert_eq!(config.backup.public_key, expected, "without a file");
     }
 }
 
@@ -1215,7 +1215,6 @@ fn single_lists_every_supported_key_with_its_default() {
     let supported: BTreeSet<String> = FLAGS
         .iter()
         .filter(|flag| !idle(flag))
-        .filter(|flag| !quorate_config::support::refuses(flag.name))
         .filter_map(|flag| match (flag.group, flag.key()?) {
             (Group::Own, key) => Some(format!("quorate.{key}")),
             (_, key) => Some(key.to_owned()),

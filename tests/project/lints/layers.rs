@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the
 /// highest. docs/internals/code-map.md lists them.
-const LAYERS: [&str; 23] = [
+const LAYERS: [&str; 22] = [
     "scheduler",
     "audit",
     "runtime",
@@ -25,7 +25,6 @@ const LAYERS: [&str; 23] = [
     "bootstrap",
     "assembly",
     "repair",
-    "unstable",
     "signals",
     "daemon",
     "local_cluster",

@@ -536,8 +536,8 @@ pub fn restore_node(
         election_ticks: config.raft.election_ticks() as usize,
         pre_vote: config.raft.pre_vote,
         max_inflight: config.memory_plan().appends_in_flight(),
-        fast_failover: config.extra().fast_failover,
-        leader_priority: config.extra().leader_priority,
+        fast_failover: config.fast_failover,
+        leader_priority: config.leader_priority,
         ticks_per_minute: 60_000_u64.div_ceil(config.raft.heartbeat_ms) as usize,
         apply_ahead_bytes: config.apply_ahead_bytes(),
         ..raft::Config::new(found.member_id, seed)

@@ -60,11 +60,11 @@ impl Bucket {
         let key = with.key.as_ref().map(|key| key.public.clone());
         let target = Target { requests, key, thresholds: with.thresholds };
         for machine in &mut *world.machines.borrow_mut() {
-            let given = &mut machine.config.extra_mut().backup;
+            let given = &mut machine.config.backup;
             given.to = "s3://simulated".to_owned();
             (given.interval, given.retention) = (with.interval, with.retention);
             given.backlog_bytes = with.backlog_bytes;
-            machine.config.extra_mut().backup_check_interval = with.check_interval;
+            machine.config.backup_check_interval = with.check_interval;
             machine.backup = Some(target.clone());
         }
         let bucket = Rc::new(Bucket {

@@ -94,7 +94,7 @@ pub(crate) fn refusal(world: &World, at: usize, error: &RepairError) -> Result<(
             disk.lose(&history_path(Path::new(DATA_DIR)));
             repairs >= REPAIRS_MAX
         }
-        Refusal::Empty => record.loss.is_some() && !machines[at].config.extra().auto_repair_empty,
+        Refusal::Empty => record.loss.is_some() && !machines[at].config.auto_repair_empty,
         // Without a sound peer in reach, it goes by a list of members that may be outdated.
         Refusal::Peers(_) if world.replacements.get() > 0 => true,
         Refusal::Peers(Obstacle::Alone) => machines.len() == 1,

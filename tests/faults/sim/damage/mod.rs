@@ -29,7 +29,7 @@ pub(crate) const REPAIR_CHANGES: u64 = 110;
 /// Lets the members scrub often, and follows their scrubs. No member runs yet.
 pub fn prepare(world: &Rc<World>) {
     for machine in &mut *world.machines.borrow_mut() {
-        machine.config.extra_mut().scrub_interval = SCRUB_INTERVAL;
+        machine.config.scrub_interval = SCRUB_INTERVAL;
     }
     let world = world.clone();
     spawn_local(async move {

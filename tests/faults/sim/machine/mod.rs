@@ -194,9 +194,9 @@ impl Machine {
         config.lease_checkpoint_interval = Duration::from_secs(1);
         config.checks.corrupt_check_time = Duration::from_secs(5);
         config.checks.compact_hash_check_time = Duration::from_secs(3);
-        config.extra_mut().compare_interval = Duration::from_secs(4);
-        config.extra_mut().scrub_interval = Duration::from_secs(5);
-        config.extra_mut().disk_reserve_bytes = crate::disks::RESERVE;
+        config.compare_interval = Duration::from_secs(4);
+        config.scrub_interval = Duration::from_secs(5);
+        config.disk_reserve_bytes = crate::disks::RESERVE;
         Machine {
             name: name.to_owned(),
             disk: MemDisk::new(),
@@ -229,8 +229,8 @@ impl Machine {
     pub fn heir(&self, name: &str, members: &[String]) -> Machine {
         let mut heir = Machine::new(name, members, true);
         heir.config.gates = self.config.gates;
-        heir.config.extra_mut().scrub_interval = self.config.extra().scrub_interval;
-        heir.config.extra_mut().backup = self.config.extra().backup.clone();
+        heir.config.scrub_interval = self.config.scrub_interval;
+        heir.config.backup = self.config.backup.clone();
         heir.backup = self.backup.clone();
         heir
     }
@@ -245,8 +245,8 @@ impl Machine {
     /// Switches off the scrub and the comparisons, whose rounds would be most of the work of a long
     /// life.
     pub fn skip_checks(&mut self) {
-        self.config.extra_mut().scrub_interval = Duration::ZERO;
-        self.config.extra_mut().compare_interval = Duration::ZERO;
+        self.config.scrub_interval = Duration::ZERO;
+        self.config.compare_interval = Duration::ZERO;
         self.config.checks.corrupt_check_time = Duration::ZERO;
         self.config.checks.compact_hash_check_time = Duration::ZERO;
     }

@@ -153,8 +153,8 @@ pub(crate) fn life(seed: u64) -> Result<Report, Violation> {
             true => operator.join(at).await,
             false => operator.return_to_cluster(at).await,
         };
-        operator.machine(at).config.extra_mut().auto_repair_empty = repairs;
-        operator.machine(at).config.extra_mut().allow_new_cluster = may_found;
+        operator.machine(at).config.auto_repair_empty = repairs;
+        operator.machine(at).config.allow_new_cluster = may_found;
         let mut writes = 0;
         let mut last_write = None;
         if may_found && random.u32(0..4) > 0 {

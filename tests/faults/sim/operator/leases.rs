@@ -43,7 +43,7 @@ pub(crate) fn life(seed: u64) -> Result<Report, Violation> {
     let mut random = Rng::with_seed(seed);
     let (fast_failover, gates) = (random.u32(0..3) > 0, random.choice([None, None, Some(true)]));
     let prepare = move |machine: &mut Machine| {
-        machine.config.extra_mut().fast_failover = fast_failover;
+        machine.config.fast_failover = fast_failover;
         gates.flatten().into_iter().for_each(|on| machine.set_gates(on));
         machine.skip_checks();
     };

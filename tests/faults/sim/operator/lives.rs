@@ -101,9 +101,9 @@ pub(crate) fn mounts(seed: u64) -> Result<Report, Violation> {
     let (in_container, repairs) = (random.bool(), random.bool());
     let prepare = move |machine: &mut Machine| {
         machine.mounts.in_container = in_container;
-        let extra = machine.config.extra_mut();
-        extra.auto_repair_empty = repairs || !in_container;
-        extra.auto_repair_unmounted = repairs && !in_container;
+        let config = &mut machine.config;
+        config.auto_repair_empty = repairs || !in_container;
+        config.auto_repair_unmounted = repairs && !in_container;
     };
     super::run(seed, founded(&mut random), prepare, async move |operator: &Operator| {
         let order = shuffled(operator.all(), &mut random);

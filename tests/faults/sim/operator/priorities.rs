@@ -36,7 +36,7 @@ impl Failure {
 /// Gives the members at `places` the priorities 1, 0 and -1.
 pub fn prepare(machine: &mut Machine, places: [usize; 3]) {
     let rank = places.iter().position(|at| machine.name == format!("m{at}"));
-    machine.config.extra_mut().leader_priority = 1 - rank.expect("it is one of three") as i64;
+    machine.config.leader_priority = 1 - rank.expect("it is one of three") as i64;
     machine.skip_checks();
 }
 

@@ -22,7 +22,7 @@ const MINUTE: Duration = Duration::from_secs(60);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(7);
 
 pub(super) fn waits_for_its_disk(machine: &mut Machine) {
-    machine.config.extra_mut().apply_ahead_bytes = 0;
+    machine.config.apply_ahead_bytes = 0;
 }
 
 fn shared(operator: &Operator, at: usize) -> Arc<Shared> {
@@ -179,7 +179,7 @@ async fn stops_within(operator: &Operator, count: usize) {
 
 #[test]
 fn a_member_applies_only_so_many_bytes_ahead() {
-    let prepare = |machine: &mut Machine| machine.config.extra_mut().apply_ahead_bytes = 500;
+    let prepare = |machine: &mut Machine| machine.config.apply_ahead_bytes = 500;
     operate(Layout::Founded(3), prepare, async |operator| stops_within(operator, 20).await);
 }
 

@@ -359,7 +359,7 @@ fn a_member_whose_disk_hangs_holds_unmarked_calls_until_it_is_back() {
 fn without_fast_failover_a_hung_disk_refuses_no_marked_call() {
     let prepare = |machine: &mut Machine| {
         waits_for_its_disk(machine);
-        machine.config.extra_mut().fast_failover = false;
+        machine.config.fast_failover = false;
     };
     operate(Layout::Founded(3), prepare, async |operator| {
         lead(operator, 0).await;
@@ -420,7 +420,7 @@ fn links_that_are_all_back_within_half_a_second_depose_no_leader() {
 #[test]
 fn a_tie_breaker_hands_over_and_the_preferred_member_leads_again_after_a_minute() {
     let prepare = |machine: &mut Machine| {
-        machine.config.extra_mut().leader_priority = 1 - machine.name[1..].parse::<i64>().unwrap();
+        machine.config.leader_priority = 1 - machine.name[1..].parse::<i64>().unwrap();
     };
     operate(Layout::Founded(3), prepare, async |operator| {
         operator.until("the preferred member leads", || operator.leads(0)).await;

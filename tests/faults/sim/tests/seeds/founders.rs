@@ -72,7 +72,7 @@ fn a_founder_that_is_forced_in_an_empty_directory_keeps_serving() {
 #[test]
 fn a_member_that_may_not_found_waits_for_its_peers() {
     with_old_and_new_ids(async |operator, at| {
-        operator.machine(at).config.extra_mut().allow_new_cluster = false;
+        operator.machine(at).config.allow_new_cluster = false;
         operator.world.isolate(at);
         operator.start([at]);
         operator.assert_never_apart(at).await;

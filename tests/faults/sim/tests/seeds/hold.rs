@@ -18,7 +18,7 @@ use super::operate;
 const CHECK: Duration = Duration::from_secs(4);
 
 fn first_holds(machine: &mut Machine) {
-    machine.config.extra_mut().hold_cluster_version = machine.name == "m0";
+    machine.config.hold_cluster_version = machine.name == "m0";
 }
 
 /// Whether all running members have the cluster version `3.minor`.
@@ -57,8 +57,8 @@ async fn restart(operator: &Operator, at: usize, flag: Option<bool>) {
     operator.stop([at]);
     {
         let mut machine = operator.machine(at);
-        machine.config.extra_mut().hold_cluster_version = flag == Some(true);
-        machine.config.extra_mut().is_hold_given = flag.is_some();
+        machine.config.hold_cluster_version = flag == Some(true);
+        machine.config.is_hold_given = flag.is_some();
     }
     operator.start([at]);
     operator.await_serving([at]).await;

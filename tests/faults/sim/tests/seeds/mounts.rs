@@ -69,7 +69,7 @@ fn a_flag_lets_a_member_live_without_its_volume() {
         boot_without_volume(operator, B).await;
         sleep(A_WHILE).await;
         operator.stop([B]);
-        operator.machine(B).config.extra_mut().auto_repair_unmounted = true;
+        operator.machine(B).config.auto_repair_unmounted = true;
         operator.finish().await;
     });
 }
@@ -77,7 +77,7 @@ fn a_flag_lets_a_member_live_without_its_volume() {
 #[test]
 fn a_setting_turns_off_the_repair_of_empty_directories_only() {
     operate(Layout::Founded(3), in_container, async |operator: &Operator| {
-        operator.machine(B).config.extra_mut().auto_repair_empty = false;
+        operator.machine(B).config.auto_repair_empty = false;
         boot_without_volume(operator, B).await;
         operator.await_refusal(B, "--auto-repair-empty is false").await;
         operator.return_directory(B).await;
@@ -156,7 +156,7 @@ async fn mark_b_as_empty(operator: &Operator) {
     boot_without_volume(operator, B).await;
     operator.until("B is marked", || operator.directory(B).marks().read().unwrap().is_some()).await;
     operator.stop([B]);
-    operator.machine(B).config.extra_mut().auto_repair_empty = false;
+    operator.machine(B).config.auto_repair_empty = false;
 }
 
 #[test]
