@@ -1,8 +1,7 @@
 //! Takes the lock for a running command, and makes reservations under it.
 //!
 //! **Invariants**:
-//! - The cluster chooses each lease's ID, so a late renewal or revoke touches no other holder. A
-//!   late revoke of a lease in `legacy.rs` can make the next holder stop, but never go on.
+//! - The cluster chooses each lease's ID, so a late renewal or revoke touches no other holder.
 //! - A holder asks the cluster whether it still holds the lock. No clock of its own is involved.
 //! - A reservation is written by a transaction that makes this check. Its holder judges the
 //!   members by a survey that began after it took the lock.
@@ -15,9 +14,7 @@ use quorate_proto::etcdserverpb as pb;
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
 
-use super::{
-    COMMAND, Holding, Keys, Lock, MEMBERS, Record, has_lease, leases, legacy, put, time_after,
-};
+use super::{COMMAND, Holding, Keys, Lock, MEMBERS, Record, has_lease, leases, put, time_after};
 use crate::{Cluster, Id, Member, Target};
 
 const TTL: Duration = Duration::from_secs(10);
@@ -89,18 +86,7 @@ impl Holder {
     async fn write_command(&self, client: &Client) -> Result<(), NotHeld> {
         let key = self.keys.key(COMMAND);
         let own = put(key.clone(), json(&self.record), self.lease);
-        transact(client, vec![has_lease(key.clone(), 0)], vec![own]).await?;
-        let mark = legacy::exclude(client, &self.keys, self.lease, TTL).await?;
-        transact(client, vec![has_lease(key, self.lease)], vec![mark]).await
-    }
-
-    /// Returns the keys that this command needs, each with its lease.
-    fn held(&self) -> [(String, i64); 2] {
-        [(self.keys.key(COMMAND), self.lease), legacy::exclusion_mark(&self.keys)]
-    }
-
-    fn conditions(&self) -> Vec<pb::Compare> {
-        self.held().map(|(key, lease)| has_lease(key, lease)).into()
+        transact(client, has_lease(key, 0), own).await
     }
 
     /// Checks that the lock is still this command's. This is a plain read, because an older etcd
@@ -109,11 +95,9 @@ impl Holder {
     /// # Errors
     /// If it is not, or if that cannot be read.
     pub async fn check(&self, client: &Client) -> Result<(), NotHeld> {
-        let found = self.keys.read(client).await?;
-        let is_there = |(key, lease): &(String, i64)| {
-            found.iter().any(|kv| kv.key == key.as_bytes() && kv.lease == *lease)
-        };
-        if self.held().iter().all(is_there) { Ok(()) } else { Err(NotHeld::Lost) }
+        let (key, found) = (self.keys.key(COMMAND), self.keys.read(client).await?);
+        let is_held = found.iter().any(|kv| kv.key == key.as_bytes() && kv.lease == self.lease);
+        if is_held { Ok(()) } else { Err(NotHeld::Lost) }
     }
 
     /// Reserves `member` for `ttl`, in place of an earlier reservation.
@@ -137,17 +121,9 @@ impl Holder {
             seconds_left: ttl.as_secs(),
             record,
         };
-        let written = async {
-            transact(client, self.conditions(), vec![own]).await?;
-            let marks = legacy::reserve(client, &self.keys, &holding, member.id, ttl).await?;
-            transact(client, self.conditions(), marks).await
-        };
-        if let Err(not_held) = written.await {
+        let is_held = has_lease(self.keys.key(COMMAND), self.lease);
+        if let Err(not_held) = transact(client, is_held, own).await {
             leases::revoke(client, lease).await.ok();
-            // Without the lock, those with fixed IDs may be another command's by now.
-            if self.check(client).await.is_ok() {
-                legacy::revoke(client, &holding, member.id).await.ok();
-            }
             return Err(not_held);
         }
         Ok(holding)
@@ -168,22 +144,17 @@ impl Holder {
     /// Ends the lock, but no reservation. A failure is ignored, because the lock then expires.
     pub async fn release(self, client: &Client) {
         self.renewing.abort();
-        let revoked = async {
-            if self.check(client).await.is_ok() {
-                leases::revoke(client, legacy::EXCLUSION).await.ok();
-            }
-            leases::revoke(client, self.lease).await
-        };
-        timeout(TTL / 2, revoked).await.ok();
+        timeout(TTL / 2, leases::revoke(client, self.lease)).await.ok();
     }
 }
 
 async fn transact(
     client: &Client,
-    compare: Vec<pb::Compare>,
-    success: Vec<pb::RequestOp>,
+    compare: pb::Compare,
+    put: pb::RequestOp,
 ) -> Result<(), NotHeld> {
-    let request = pb::TxnRequest { compare, success, failure: Vec::new() };
+    let request =
+        pb::TxnRequest { compare: vec![compare], success: vec![put], failure: Vec::new() };
     if client.call(methods::TXN, &request).await?.succeeded { Ok(()) } else { Err(NotHeld::Lost) }
 }
 
@@ -203,9 +174,5 @@ async fn keep_alive(voters: Vec<Client>, lease: i64) {
 
 /// Returns whether the holder's own lease still exists, or `None` if the voter does not say.
 async fn renew(voter: &Client, lease: i64) -> Option<bool> {
-    let exists = leases::renew(voter, lease).await.ok()? > 0;
-    if exists {
-        leases::renew(voter, legacy::EXCLUSION).await.ok();
-    }
-    Some(exists)
+    Some(leases::renew(voter, lease).await.ok()? > 0)
 }

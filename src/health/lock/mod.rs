@@ -6,12 +6,10 @@
 //!   command. No program waits for the member's return: each reader takes the reservation as over
 //!   if the member is healthy in another process.
 //!
-//! `legacy.rs` has the leases by which release 0.6.0 sees the same. The model is
-//! `tests/faults/models/lock.rs`.
+//! The model is `tests/faults/models/lock.rs`.
 
 mod holder;
 pub mod leases;
-mod legacy;
 
 use std::time::Duration;
 
@@ -115,11 +113,6 @@ impl Holding {
     pub fn way_out(&self) -> String {
         let condition = match &self.record.member {
             Some(name) => format!("if nothing will stop {name} any more"),
-            None if self.lease() == legacy::EXCLUSION => {
-                "wait for it, or interrupt it, because it would not notice a revoke. If no such \
-                 command runs"
-                    .to_owned()
-            }
             None => "wait for it, or interrupt it. If neither is possible".to_owned(),
         };
         format!("{condition}, run `lease revoke {:016x}`", self.lease.0)
@@ -184,7 +177,6 @@ impl Lock {
             let lease = Id(kv.lease.cast_unsigned());
             lock.add(Holding { lease, member_id, seconds_left, record });
         }
-        legacy::read(client, cluster, &found, is_healthy, &mut lock).await?;
         Ok(lock)
     }
 

@@ -3,7 +3,6 @@
 //! The product is `src/health/lock/`, whose decisions are the store's transactions. A request takes
 //! effect at any time after it was sent, also after its sender has crashed, and its reply is late
 //! too. A lease ends at any time, by expiry or by root's revoke, so renewals change nothing here.
-//! It leaves out the leases of release 0.6.0, which have fixed IDs, and so lack the first rule.
 
 use stateright::{Model, Property};
 

@@ -27,7 +27,7 @@ pub fn way_out(output: &str) -> &str {
     own[start..].split('`').next().unwrap()
 }
 
-/// m0 is reserved. Also the leases for release 0.6.0 have to withstand a user who owns all of `/`.
+/// m0 is reserved. Its lease has to withstand a user who owns all of `/`.
 async fn only_root_ends_it(cluster: &Cluster) {
     let (ports, team) = (cluster.client_ports(), "--user=team:secret");
     for line in [
@@ -41,7 +41,7 @@ async fn only_root_ends_it(cluster: &Cluster) {
     ask(cluster, "m1", &[team, "--lock=1h"]).fails("needs a user with the role root").await;
     ask(cluster, "m1", &[team]).fails("permission denied").await;
     let leases = must(&ports, &format!("{ROOT} lease list"));
-    assert!(leases.starts_with("found 3 leases"), "{leases}");
+    assert!(leases.starts_with("found 1 leases"), "{leases}");
     for lease in leases.lines().skip(1) {
         let refused = ctl(&ports, &format!("{team} lease revoke {lease}"), "");
         assert!(String::from_utf8_lossy(&refused.stderr).contains("denied"), "{refused:?}");
@@ -199,35 +199,24 @@ fn a_roll_whose_lock_another_has_taken_stops_before_its_next_member() {
 }
 
 #[test]
-fn the_leases_of_release_0_6_0_are_taken_and_honoured_and_a_copied_key_is_not() {
+fn neither_a_lease_without_a_key_nor_a_copied_key_holds_the_lock() {
     needs::require!(Slow);
     rig::run(async {
         let cluster = start(None, 3, &[]).await;
         let (ports, wait, mut client) = (cluster.client_ports(), long_wait(), cluster.client(0));
         super::wait_proved(&cluster).await;
         let reserved = leases::id(&format!("operator stops {:x}", cluster.id(1).await));
-        let unknown = leases::id(&format!("{reserved:x} began at unknown"));
-        for (id, why) in [
-            (unknown, None),
-            (0x0071_756f_7261_7465, Some("0.6.0 or older is running")),
-            (reserved, Some("holds the lock until m1")),
-        ] {
+        // Any user may grant a lease. Release 0.7.0 takes these two for the lock.
+        for id in [0x0071_756f_7261_7465, reserved] {
             client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl: 3600 }).await.unwrap();
-            let Some(why) = why else { continue };
-            let no = ask(&cluster, "m2", &["--lock=1h"]).fails(why).await;
-            let roll = ["member", "roll", BRIEF, "--wait=2s", "--", "true"];
-            assert_eq!(way_out(&Ctl::start(&cluster, &roll).fails(why).await), way_out(&no));
-            must(&ports, way_out(&no));
         }
 
         let yes = ask(&cluster, "m1", &["--lock=1h", &wait]).succeeds().await;
-        assert!(must(&ports, "lease list").contains(&format!("{reserved:016x}")));
         let keys = must(&ports, "get --prefix quorate/maintenance/ --keys-only");
         let key = keys.lines().find(|key| key.contains("/members/")).unwrap();
         let value = client.get(key).await.unwrap().unwrap().value;
         must(&ports, way_out(&yes));
         client.put(key, value).await.unwrap();
         ask(&cluster, "m2", &["--lock=1h", &wait]).succeeds().await;
-        assert!(!must(&ports, "lease list").contains(&format!("{reserved:016x}")));
     });
 }

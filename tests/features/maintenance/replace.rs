@@ -28,7 +28,13 @@ async fn kill_after(step: &str, mut command: Ctl, cluster: &Cluster) {
     })
     .await;
     command.0.kill();
-    ctl(&cluster.client_ports()[1..3], "lease revoke 71756f72617465", "");
+    let ports = &cluster.client_ports()[1..3];
+    let found = ctl(ports, "get --prefix quorate/maintenance/ -w json", "").stdout;
+    let found: serde_json::Value = serde_json::from_slice(&found).unwrap_or_default();
+    // The key of the command sorts first.
+    if let Some(lease) = found["kvs"][0]["lease"].as_i64() {
+        ctl(ports, &format!("lease revoke {lease:x}"), "");
+    }
 }
 
 /// Starts the last member with the settings that the command has printed.
