@@ -1,13 +1,13 @@
 //! The optional backup from which `quorate console` reads past states.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
 use parking_lot::Mutex;
 use quorate_inspect::Keys;
 use quorate_proto::KeyValue;
 
-use crate::error::{Code, Error};
+use crate::error::Error;
 
 /// Selected keys as they were at some moment in a backup.
 pub struct Replayed {
@@ -36,8 +36,6 @@ pub(crate) struct State {
     pub rows: Vec<KeyValue>,
     /// See [`Replayed::name`].
     pub name: String,
-    /// The revision that a revert to this state was planned at.
-    pub planned_at: OnceLock<i64>,
 }
 
 impl State {
@@ -59,13 +57,7 @@ impl Backup {
     pub(crate) async fn read(&self, moment: &str, keys: &Keys) -> Result<Arc<State>, Error> {
         let replayed = (self.replay)(moment.to_owned(), keys.clone()).await;
         let Replayed { pairs: rows, name } = replayed.map_err(Error::invalid)?;
-        let state = Arc::new(State {
-            moment: moment.to_owned(),
-            keys: keys.clone(),
-            rows,
-            name,
-            planned_at: OnceLock::new(),
-        });
+        let state = Arc::new(State { moment: moment.to_owned(), keys: keys.clone(), rows, name });
         *self.last.lock() = Some(state.clone());
         Ok(state)
     }
@@ -74,21 +66,6 @@ impl Backup {
     /// slow, and a relative moment such as "an hour ago" would have moved.
     fn shown(&self, moment: &str, keys: &Keys) -> Option<Arc<State>> {
         self.last.lock().clone().filter(|state| state.covers(moment, keys))
-    }
-
-    /// Returns the cached state for the revert that was planned at `revision`. A new replay could
-    /// yield different keys from those that the visitor confirmed.
-    pub(crate) fn planned(
-        &self,
-        moment: &str,
-        keys: &Keys,
-        revision: i64,
-    ) -> Result<Arc<State>, Error> {
-        let state = self.shown(moment, keys).filter(|it| it.planned_at.get() == Some(&revision));
-        state.ok_or_else(|| {
-            Error::new(Code::Changed, "the console has read the backup again since the plan")
-                .hint("Nothing was written. Plan the revert again.")
-        })
     }
 
     /// Reads a single key, without replacing the cached state.

@@ -220,18 +220,9 @@ pub(super) struct Disk {
     pub wal: Option<Volume>,
     /// How many bytes can be written before the member is short of space.
     pub room: f64,
-    /// The largest copy that a defragmentation may make. Release 0.5.0 does not report it.
-    pub copy_room: Option<f64>,
-    /// The figures that release 0.6.0 does not report.
-    pub own: Option<DiskFigures>,
     pub is_short: bool,
     /// Whether a write waits for space.
     pub is_waiting: bool,
-}
-
-/// What a member itself has worked out about its disk, in bytes.
-#[derive(Clone, Copy)]
-pub(super) struct DiskFigures {
     pub snapshot_room: f64,
     /// What a defragmentation would return, or `None` if it has no room.
     pub returnable: Option<f64>,
@@ -239,17 +230,6 @@ pub(super) struct DiskFigures {
     pub missing: f64,
     /// Whether it has given up a snapshot during this shortage.
     pub ends_snapshots: bool,
-}
-
-impl DiskFigures {
-    fn read(page: &Page<'_>) -> Option<Self> {
-        Some(DiskFigures {
-            snapshot_room: page.sum("quorate_disk_snapshot_room_bytes").filter(|it| *it >= 0.0)?,
-            returnable: page.sum("quorate_disk_returnable_bytes").filter(|it| *it >= 0.0),
-            missing: page.sum("quorate_disk_missing_bytes")?,
-            ends_snapshots: page.sum("quorate_disk_ends_snapshots") == Some(1.0),
-        })
-    }
 }
 
 #[derive(Clone, Copy, PartialEq)]
@@ -278,8 +258,10 @@ impl Disk {
             data,
             wal: volume("wal").filter(is_apart),
             room: page.sum("quorate_disk_room_bytes").filter(|room| *room >= 0.0)?,
-            copy_room: page.sum("quorate_disk_copy_room_bytes").filter(|room| *room >= 0.0),
-            own: DiskFigures::read(page),
+            snapshot_room: page.sum("quorate_disk_snapshot_room_bytes").filter(|it| *it >= 0.0)?,
+            returnable: page.sum("quorate_disk_returnable_bytes").filter(|it| *it >= 0.0),
+            missing: page.sum("quorate_disk_missing_bytes")?,
+            ends_snapshots: page.sum("quorate_disk_ends_snapshots") == Some(1.0),
             is_short: page.sum("quorate_disk_short") == Some(1.0),
             is_waiting: page.sum("quorate_disk_waiting") == Some(1.0),
         })

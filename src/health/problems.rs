@@ -272,8 +272,8 @@ mod tests {
         assert!(titles("quorate_repair_last_timestamp_seconds 990000", |_| ()).is_empty());
         let pending = "quorate_audit_pending_since_timestamp_seconds";
         assert!(titles(&format!("{pending} 999999"), |_| ()).is_empty());
-        let disk =
-            "quorate_disk_size_bytes{dir=\"data\"} 100\nquorate_disk_free_bytes{dir=\"data\"} 40";
+        let disk = "quorate_disk_size_bytes{dir=\"data\"} 100\nquorate_disk_free_bytes{dir=\"data\"} 40\n\
+             quorate_disk_snapshot_room_bytes 24\nquorate_disk_missing_bytes 0";
         for (metrics, title) in [
             (&*format!("{pending} 999990"), "m1 cannot write its audit log"),
             ("quorate_audit_lines_dropped_total 1", "The audit log of m1 lacks lines"),

@@ -414,9 +414,7 @@ impl IntoStatus for DowngradeError {
             DowngradeError::Undecided => cluster_version_unavailable(),
             DowngradeError::Target { .. } => invalid_downgrade_target_version(),
             DowngradeError::InProgress(_) => downgrade_in_process(),
-            DowngradeError::V2Keys { .. }
-            | DowngradeError::OldMembers(_)
-            | DowngradeError::SilentMembers(_) => {
+            DowngradeError::V2Keys { .. } => {
                 Status::failed_precondition(format!("etcdserver: {self}"))
             }
         }

@@ -496,7 +496,7 @@ fn the_default_volume_has_room_for_a_repair_at_the_default_quotas() {
         gib << 30
             >= 2 * engine
                 + wal
-                + repair_bytes(Need::Barrier, live, quorate_core::wal::SEGMENT_BYTES, true)
+                + repair_bytes(Need::Barrier, live, quorate_core::wal::SEGMENT_BYTES)
     );
     assert!(
         include_str!("../../docs/operations/setup.md")

@@ -178,7 +178,6 @@ fn dispatch<'a>(
         "diff" => run(body, |request| history::diff(visitor, request)),
         "revision" => run(body, |request| history::revision(visitor, request)),
         "revert/plan" => run(body, |request| plans::revert(store, visitor, request)),
-        "revert/apply" => run(body, |request| plans::apply_revert(store, visitor, request)),
         "undo/plan" => run(body, |request| plans::undo(store, visitor, request)),
         "plan/steps" => run(body, |request| plans::steps(store, visitor, request)),
         "plan/values" => run(body, |request| plans::values(store, visitor, request)),

@@ -132,17 +132,6 @@ impl Plans {
     pub fn remove(&self, id: &str) {
         self.kept.lock().retain(|it| it.id != id);
     }
-
-    /// Removes the user's plans that have the same base and steps as `plan`.
-    pub fn remove_equal(&self, user: Option<&str>, plan: &Plan) {
-        let is_equal = |other: &Plan| {
-            other.base == plan.base
-                && other.changes == plan.changes
-                && other.conflicts == plan.conflicts
-                && other.skipped == plan.skipped
-        };
-        self.kept.lock().retain(|it| it.user.as_deref() != user || !is_equal(&it.plan));
-    }
 }
 
 #[cfg(test)]

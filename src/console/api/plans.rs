@@ -13,7 +13,7 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::CALLS_AT_ONCE;
-use super::history::{Source, backup, kind, saved, sizes};
+use super::history::{Source, kind, saved, sizes};
 use super::keys::{entry, read, selected};
 use super::plan_store::Plans;
 use crate::error::{Code, Error};
@@ -46,34 +46,6 @@ pub struct RevertRequest {
     with_leases: bool,
     #[serde(default)]
     unmarked: bool,
-    /// The `plannedAt` of an earlier reply, to get that plan again.
-    #[serde(default)]
-    planned_at: Revision,
-}
-
-/// Builds a revert plan. If its target is a state from the backup, also returns that state's name.
-async fn plan_revert(
-    store: &Plans,
-    visitor: &Visitor,
-    request: RevertRequest,
-) -> Result<(Plan, Option<String>), Error> {
-    let RevertRequest { delete_newer, only_missing, with_leases, unmarked, .. } = request;
-    let keys = selected(request.key, request.prefix)?;
-    let Revision(base) = request.planned_at;
-    let (revision, state) = match &request.to {
-        Source::Moment(moment) if base != 0 => {
-            (0, Some(backup(visitor)?.planned(moment, &keys, base)?))
-        }
-        source => source.load(visitor, &keys).await?,
-    };
-    let max_bytes = store.owner.share(capacity(visitor)) as u64;
-    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes, is_review: false };
-    let request = inspect::RevertRequest { keys, revision, base, delete_newer, options };
-    let plan = visitor.access.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
-    if let Some(state) = &state {
-        state.planned_at.get_or_init(|| plan.base);
-    }
-    Ok((plan, state.map(|state| state.name.clone())))
 }
 
 pub async fn revert(
@@ -82,35 +54,14 @@ pub async fn revert(
     request: RevertRequest,
 ) -> Result<Value, Error> {
     let _turn = store.turn().await;
-    let (plan, backup_state) = plan_revert(store, visitor, request).await?;
-    keep(store, visitor, plan, backup_state.as_deref())
-}
-
-/// Rebuilds the plan of `plannedAt` and applies it. This route serves callers written for release
-/// 0.3.0, which know neither plan IDs nor warnings, so that release's rules apply: `deleteNewer`
-/// also deletes Kubernetes objects, and no key loses its lease unless the request has `withLeases`.
-pub async fn apply_revert(
-    store: &Plans,
-    visitor: &Visitor,
-    request: RevertRequest,
-) -> Result<Value, Error> {
-    if request.planned_at.0 == 0 {
-        return Err(Error::invalid("missing field `plannedAt`").hint("Call revert/plan first."));
-    }
-    let with_leases = request.with_leases;
-    let _turn = store.turn().await;
-    let (whole, _) = plan_revert(store, visitor, request).await?;
-    let mut selection = Selection::default();
-    if !with_leases {
-        selection.exclude = whole.at_risk(Risk::DetachesLease).map(|it| it.key.clone()).collect();
-    }
-    let plan = whole.clone().select(&selection);
-    let outcome = visitor.access.inspector().apply(&plan, |_| true).await;
-    // These callers never drop the plan that `revert/plan` stored, so they would fill the store.
-    if outcome.error.is_none() {
-        store.remove_equal(visitor.access.user.as_deref(), &whole);
-    }
-    Ok(reported(&plan, outcome, None))
+    let RevertRequest { delete_newer, only_missing, with_leases, unmarked, .. } = request;
+    let keys = selected(request.key, request.prefix)?;
+    let (revision, state) = request.to.load(visitor, &keys).await?;
+    let max_bytes = store.owner.share(capacity(visitor)) as u64;
+    let options = PlanOptions { only_missing, with_leases, unmarked, max_bytes, is_review: false };
+    let request = inspect::RevertRequest { keys, revision, base: 0, delete_newer, options };
+    let plan = visitor.access.inspector().plan(&request, saved(state.as_deref()).as_ref()).await?;
+    keep(store, visitor, plan, state.as_ref().map(|state| &*state.name))
 }
 
 #[derive(Deserialize)]

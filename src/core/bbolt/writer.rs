@@ -105,18 +105,6 @@ impl Layout {
         Layout::pass(None, buckets, page_bytes, &|_, _| Ok(()))
     }
 
-    /// Like [`Layout::plan`], but also returns the CRC-32C of the file, which takes longer.
-    pub fn plan_with_crc32c(
-        buckets: &[&dyn BucketSource],
-        page_bytes: usize,
-    ) -> Result<(Self, u32), WriteError> {
-        let mut body = crc32c::Crc32cWriter::new(io::sink());
-        let layout = Layout::pass(Some(&mut body), buckets, page_bytes, &|_, _| Ok(()))?;
-        let head = layout.head();
-        let body_bytes = layout.bytes() as usize - head.len();
-        Ok((layout, crc32c::crc32c_combine(crc32c::crc32c(&head), body.crc32c(), body_bytes)))
-    }
-
     /// Makes one pass over `buckets`. If `out` is given, writes all the pages that follow
     /// [`Layout::head`], and calls `mark` before each bucket.
     pub(super) fn pass(

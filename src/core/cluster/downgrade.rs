@@ -8,7 +8,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::membership::{Membership, Version};
-use crate::types::MemberId;
 
 /// Key of the `cluster` table.
 pub const DOWNGRADE: &[u8] = b"downgrade";
@@ -34,10 +33,6 @@ pub enum DowngradeError {
         target.major, target.minor
     )]
     V2Keys { keys: usize, target: Version },
-    #[error("members of Quorate 0.1, which a downgrade ends for good: {0}; upgrade them first")]
-    OldMembers(String),
-    #[error("members that do not answer: {0}; start them or remove them first")]
-    SilentMembers(String),
 }
 
 /// The record of a downgrade in an engine.
@@ -105,25 +100,6 @@ pub fn check(members: &Membership, target: Version, v2_keys: usize) -> Result<()
     Ok(())
 }
 
-/// Checks that the other members understand the log entries of a downgrade. Quorate 0.1 stops at
-/// such an entry, and again at each start. `answers` has the answer of each member, or `None` for a
-/// member that did not answer.
-pub fn check_members(answers: &[(MemberId, Option<bool>)]) -> Result<(), DowngradeError> {
-    let names = |answer: Option<bool>| {
-        let ids =
-            answers.iter().filter(|(_, given)| *given == answer).map(|(id, _)| id.to_string());
-        ids.collect::<Vec<_>>().join(", ")
-    };
-    let (old, silent) = (names(Some(false)), names(None));
-    if !old.is_empty() {
-        return Err(DowngradeError::OldMembers(old));
-    }
-    if !silent.is_empty() {
-        return Err(DowngradeError::SilentMembers(silent));
-    }
-    Ok(())
-}
-
 /// Whether all members run the target; `servers` has what each member runs, and `None` for a member
 /// that did not answer.
 pub fn is_complete(target: Version, servers: &[Option<Version>]) -> bool {
@@ -137,6 +113,7 @@ pub fn is_complete(target: Version, servers: &[Option<Version>]) -> bool {
 mod tests {
     use super::*;
     use crate::types::ClusterId;
+    use crate::types::MemberId;
 
     fn version(text: &str) -> Version {
         Version::parse(text).expect("a version")
@@ -178,20 +155,6 @@ mod tests {
                 "the store has 2 keys of the v2 API, and etcd 3.6 does not start with any: delete them first"
             )
         );
-    }
-
-    #[test]
-    fn all_members_have_to_read_the_entries_of_a_downgrade() {
-        let (good, old, silent) = (Some(true), Some(false), None);
-        let check = |answers: [Option<bool>; 3]| {
-            let answers: Vec<_> = (0xa..).map(MemberId).zip(answers).collect();
-            check_members(&answers).map_err(|error| error.to_string())
-        };
-        assert_eq!((check_members(&[]), check([good, good, good])), (Ok(()), Ok(())));
-        let refused = check([good, old, silent]).unwrap_err();
-        assert!(refused.contains("Quorate 0.1") && refused.contains(": b; upgrade"), "{refused}");
-        let refused = check([silent, good, silent]).unwrap_err();
-        assert!(refused.contains("do not answer: a, c; start"), "{refused}");
     }
 
     #[test]

@@ -124,11 +124,10 @@ pub fn donors(need: Need, is_voter: bool, peers: &[Peer]) -> Result<Vec<(usize, 
     }
 }
 
-/// The disk space for a repair: the new engine, the donor's file if that has to be `converted`, and
-/// the first segment of a new WAL.
-pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64, converted: bool) -> u64 {
+/// The disk space for a repair: the new engine, and the first segment of a new WAL.
+pub fn repair_bytes(need: Need, live_bytes: u64, segment_bytes: u64) -> u64 {
     let wal = if matches!(need, Need::AtLeast(_)) { 0 } else { segment_bytes };
-    copy_bytes(live_bytes).saturating_mul(1 + u64::from(converted)).saturating_add(wal)
+    copy_bytes(live_bytes).saturating_add(wal)
 }
 
 #[cfg(test)]

@@ -18,11 +18,6 @@ const DISK_ROOM_BYTES: f64 = (1 << 30) as f64;
 /// database does not help.
 const SMALL_FILE_BYTES: f64 = 16.0 * MIB;
 const FEW_INODES: f64 = 100.0;
-/// A member that does not report its room for a copy leaves half of this free during a
-/// defragmentation, or half of all free space.
-const COPY_KEEPS: f64 = 64.0 * MIB;
-/// A member that does not report its room for a snapshot leaves about this much free.
-const SNAPSHOT_KEEPS: f64 = 16.0 * MIB;
 const DATA_DISK: &str = "The disk of its data";
 const WAL_DISK: &str = "The disk of its WAL (--wal-dir)";
 /// Large stores need a longer timeout than the default of `ctl`.
@@ -56,16 +51,9 @@ fn lacks_inodes(disk: &Disk) -> Option<(&'static str, f64)> {
 }
 
 /// Whether the disk of `member` has room for the copy of a defragmentation, as far as is known.
-fn can_defragment((member, status): (&Member, &Status)) -> bool {
-    let Some(disk) = member.metrics.as_ref().and_then(|it| it.signs.disk) else { return true };
-    if let Some(own) = disk.own {
-        return own.returnable.is_some();
-    }
-    let estimate = disk.data.free - disk.data.free.min(COPY_KEEPS) / 2.0;
-    // The releases that report their room defragment this engine table by table.
-    let engine = member.metrics.as_ref().and_then(|it| it.engine.as_deref());
-    (engine == Some("fjall") && disk.copy_room.is_some())
-        || status.db_size_in_use as f64 <= disk.copy_room.unwrap_or(estimate)
+fn can_defragment((member, _): (&Member, &Status)) -> bool {
+    let disk = member.metrics.as_ref().and_then(|it| it.signs.disk);
+    disk.is_none_or(|disk| disk.returnable.is_some())
 }
 
 fn is_short(member: &Member) -> bool {
@@ -75,7 +63,7 @@ fn is_short(member: &Member) -> bool {
 /// Returns a warning if `member` would refuse the snapshot of another voter.
 fn lacks_room_for_snapshot(cluster: &Cluster, member: &Member) -> Option<Problem> {
     let disk = member.metrics.as_ref()?.signs.disk?;
-    let room = disk.own.map_or((disk.data.free - SNAPSHOT_KEEPS).max(0.0), |it| it.snapshot_room);
+    let room = disk.snapshot_room;
     // etcd sends its whole file, and Quorate its live bytes. Each counts the same for its quota.
     let compresses = member.metrics.as_ref()?.compressed().is_some();
     let sent = |other: &Member| {
@@ -114,7 +102,7 @@ fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
             "{WAL_DISK} has {free} of {size} free, and holds no keys. {MAKE_ROOM}"
         ));
     }
-    let (state, missing) = (describe(disk, status), disk.own.map_or(0.0, |own| own.missing));
+    let (state, missing) = (describe(disk, status), disk.missing);
     if disk.is_waiting {
         Some(format!(
             "{state} Deletes and compactions wait too on this member. {MAKE_ROOM} If neither is \
@@ -132,7 +120,7 @@ fn outside_cause(disk: &Disk, status: &Status) -> Option<String> {
 
 fn describe(disk: &Disk, status: &Status) -> String {
     let (size, free, file) = (mib(disk.data.size), mib(disk.data.free), mib(status.db_size as f64));
-    let missing = disk.own.map(|own| own.missing).filter(|missing| *missing > 0.0);
+    let missing = Some(disk.missing).filter(|missing| *missing > 0.0);
     let missing = missing.map(|it| format!(" Writes need {} more.", mib(it + MIB / 2.0)));
     format!("Its disk of {size} has {free} free, and the database takes {file}.")
         + &missing.unwrap_or_default()
@@ -166,7 +154,7 @@ impl Usage {
 
     fn is_cured_by_defragmentation(&self) -> bool {
         if let Some(disk) = self.full_disk {
-            return match disk.own.and_then(|own| Some((own.returnable?, own.missing))) {
+            return match disk.returnable.zip(Some(disk.missing)) {
                 Some((bytes, missing)) if missing > 0.0 => bytes > missing,
                 Some((bytes, _)) => bytes > disk.data.size * (1.0 - QUOTA_SHARE),
                 // Its room counts the engine's free pages, so defragmenting only helps if the file
@@ -223,10 +211,9 @@ fn compact_revision(member: &Member) -> Option<f64> {
 
 /// Returns the advice for a short member whose free pages only `utl defrag` can return.
 fn offline_remedy(member: &Member, disk: &Disk, status: &Status) -> Option<String> {
-    let own = disk.own.filter(|own| own.missing > 0.0)?;
     let free = (status.db_size - status.db_size_in_use) as f64;
     let is_redb = member.metrics.as_ref()?.engine.as_deref() == Some("redb");
-    (is_redb && free > own.missing).then(|| {
+    (is_redb && disk.missing > 0.0 && free > disk.missing).then(|| {
         format!(
             " {} of its files are free pages, which it cannot return while it runs. Stop one member \
              at a time, run `quorate utl defrag --data-dir DIR` on it, and start it again. If that \
@@ -394,8 +381,7 @@ pub(super) fn quota(cluster: &Cluster, evidence: &mut Evidence) {
     }
     for (member, status) in cluster.inside() {
         let (name, usage) = (member.called(), Usage::of(member, status));
-        if let Some(disk) = usage.full_disk.filter(|it| it.own.is_some_and(|it| it.ends_snapshots))
-        {
+        if let Some(disk) = usage.full_disk.filter(|it| it.ends_snapshots) {
             let advice = format!(
                 "{} While a snapshot is read, writes cannot reuse its pages. Make room on that \
                  disk, or take the snapshot from another member. A leader hands over by itself.",

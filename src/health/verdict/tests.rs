@@ -360,32 +360,12 @@ fn a_snapshot_needs_less_room_if_both_members_compress() {
         let page = format!(
             "{}quorate_disk_room_bytes {free}\nquorate_disk_size_bytes{{dir=\"data\"}} {size}\n\
              quorate_disk_free_bytes{{dir=\"data\"}} {free}",
-            sizes(9000, receiver)
+            sizes(9000, receiver) + &own_figures("redb", [1984, 0, 0])
         );
         cluster.members[1].metrics = Some(Metrics::read(&page));
         cluster.judge();
         let title = "m2 has little room to receive a snapshot";
         assert_eq!(cluster.problems.iter().any(|it| it.title == title), is_warned);
-    }
-}
-
-#[test]
-fn a_member_without_room_for_a_snapshot_gets_a_warning() {
-    for (live_mib, is_warned) in [(1900_u64, false), (2100, true)] {
-        let mut cluster = healthy(3, &format!("quorate_db_live_bytes {}", live_mib << 20));
-        let (size, free) = (9000_u64 << 20, 2000_u64 << 20);
-        let page = format!(
-            "quorate_db_live_bytes 0\nquorate_disk_room_bytes {free}\n\
-             quorate_disk_size_bytes{{dir=\"data\"}} {size}\nquorate_disk_free_bytes{{dir=\"data\"}} {free}"
-        );
-        cluster.members[1].metrics = Some(Metrics::read(&page));
-        cluster.judge();
-        let found = cluster
-            .problems
-            .iter()
-            .find(|it| it.title == "m2 has little room to receive a snapshot");
-        let figures = "takes 2100 MiB, and its disk has room for about 1984 MiB";
-        assert_eq!(found.map(|it| it.advice.contains(figures)), is_warned.then_some(true));
     }
 }
 
@@ -405,19 +385,21 @@ fn a_transfer_is_known_from_its_sender_or_its_receiver() {
 
 #[test]
 fn the_remedy_for_a_full_disk_names_that_disk_and_only_commands_that_work() {
-    let compacted = |at| format!("etcd_debugging_mvcc_compact_revision {at}");
-    let inodes = "quorate_disk_free_inodes{dir=\"data\"} 3".to_owned();
-    for (volumes, sizes, more, commands, advice) in [
-        ([300, 100, 20], [50, 50], String::new(), "", "WAL (--wal-dir) has 20 MiB of 100 MiB"),
-        ([300, 400, 300], [50, 50], inodes, "", "data has 3 free inodes"),
-        ([60, 400, 60], [40, 40], String::new(), "", "not the database that fills"),
-        ([60, 400, 60], [300, 300], compacted(4), "du compaction", "how many keys fit"),
-        ([60, 400, 60], [300, 300], compacted(5), "du", "Current keys"),
-        ([60, 400, 60], [300, 20], compacted(5), "defrag alarm", "free pages: defragment"),
-        ([28, 400, 28], [300, 59], compacted(5), "du", "no room to defragment"),
-        ([0, 400, 0], [300, 300], "quorate_disk_waiting 1".to_owned(), "", "wait too"),
+    let inodes = "quorate_disk_free_inodes{dir=\"data\"} 3";
+    let compacted = "etcd_debugging_mvcc_compact_revision 5";
+    let earlier = "etcd_debugging_mvcc_compact_revision 4";
+    for (volumes, sizes, returnable, more, commands, advice) in [
+        ([300, 100, 20], [50, 50], 0, "", "", "WAL (--wal-dir) has 20 MiB of 100 MiB"),
+        ([300, 400, 300], [50, 50], 0, inodes, "", "data has 3 free inodes"),
+        ([60, 400, 60], [40, 40], 0, "", "", "not the database that fills"),
+        ([60, 400, 60], [300, 300], -1, earlier, "du compaction", "how many keys fit"),
+        ([60, 400, 60], [300, 300], -1, compacted, "du", "Current keys"),
+        ([60, 400, 60], [300, 20], 280, compacted, "defrag alarm", "free pages: defragment"),
+        ([28, 400, 28], [300, 59], -1, compacted, "du", "no room to defragment"),
+        ([0, 400, 0], [300, 300], -1, "quorate_disk_waiting 1", "", "wait too"),
     ] {
-        let found = disk_remedy(volumes, sizes, &more);
+        let figures = own_figures("bbolt", [0, returnable, 0]).replace(compacted, more);
+        let found = disk_remedy(volumes, sizes, &figures);
         assert!(found.0 == commands && found.1.contains(advice), "{advice}: {found:?}");
     }
 }
@@ -459,7 +441,8 @@ fn the_room_for_a_snapshot_is_the_members_own_figure() {
     );
     cluster.members[1].metrics = Some(Metrics::read(&page));
     cluster.judge();
-    assert!(cluster.problems.iter().any(|it| it.advice.contains("room for about 77 MiB")));
+    let figures = "takes 100 MiB, and its disk has room for about 77 MiB";
+    assert!(cluster.problems.iter().any(|it| it.advice.contains(figures)));
 }
 
 #[test]

@@ -32,7 +32,6 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use actix::prelude::*;
-use futures_util::future::join_all;
 use parking_lot::Mutex;
 use quorate_proto::etcdserverpb as pb;
 use tokio::sync::oneshot;
@@ -46,8 +45,7 @@ pub use self::reconfig::{ChangeError, NOT_LEARNER, is_dialable, peer_urls};
 pub use self::refusal::refusable;
 pub use self::usage::UsageGuard;
 pub use self::watch::WatchStream;
-use quorate_core::cluster::downgrade::{self, DowngradeError};
-use quorate_core::cluster::membership::{MemberRecord, Version, server_version};
+use quorate_core::cluster::membership::{Version, server_version};
 use quorate_core::etcd_changes::Call;
 use quorate_core::header;
 use quorate_core::mvcc::hash::KvHash;
@@ -55,7 +53,7 @@ use quorate_core::mvcc::{ReadError, ValueReader};
 use quorate_core::quota::Quota;
 use quorate_core::raft::Status as RaftStatus;
 use quorate_core::raft::failover::Refusals;
-use quorate_core::types::{Index, MemberId, Term};
+use quorate_core::types::{Index, Term};
 use quorate_storage::volumes::Volumes;
 use quorate_telemetry::metrics::Metrics;
 
@@ -283,19 +281,6 @@ impl Member {
     /// Returns the server versions of all members, with `None` for each that did not respond.
     pub async fn server_versions(&self, peers: &dyn Peers) -> Vec<Option<Version>> {
         monitor::server_versions(&self.shared, peers, server_version()).await
-    }
-
-    /// Checks that all peers respond, and can apply a downgrade's raft entries. Members that have
-    /// never started are skipped, because they may be waiting for the downgrade to lower the
-    /// cluster version.
-    pub async fn check_downgrade_readers(&self) -> Result<(), DowngradeError> {
-        let members = self.shared.published.load().members.clone();
-        let others = members.members().filter(|member| member.id != self.id().0);
-        let others: Vec<&MemberRecord> = others.filter(|member| !member.name.is_empty()).collect();
-        let asking = others.iter().map(|member| self.leader.reads_downgrades(member));
-        let answers = join_all(asking.collect::<Vec<_>>()).await;
-        let ids = others.iter().map(|member| MemberId(member.id));
-        downgrade::check_members(&ids.zip(answers).collect::<Vec<_>>())
     }
 
     /// See [`Shared::note_refusal`].

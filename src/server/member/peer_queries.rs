@@ -41,10 +41,6 @@ pub trait Leader: Send + Sync {
         token: Option<&'a str>,
         deadline: Instant,
     ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>>;
-
-    /// Queries whether `member`, which need not be the leader, can apply a downgrade's raft
-    /// entries. Returns `None` if the member does not respond. The request is not retried.
-    fn reads_downgrades<'a>(&'a self, member: &'a MemberRecord) -> BoxFuture<'a, Option<bool>>;
 }
 
 /// Why a request to the leader failed.

@@ -3,7 +3,6 @@
 use std::sync::atomic::Ordering;
 
 use engine_memory::Memory;
-use futures_util::future::BoxFuture;
 use quorate_core::apply::StateMachine;
 use quorate_core::cluster::membership::{MemberRecord, Membership, Version};
 use quorate_core::command::Command;
@@ -49,10 +48,6 @@ impl Leader for Leaderless {
         _: Instant,
     ) -> LeaderFuture<'a, Result<Vec<MemberRecord>, ChangeError>> {
         Box::pin(async { Err(NoAnswer::NoLeader) })
-    }
-
-    fn reads_downgrades<'a>(&'a self, _: &'a MemberRecord) -> BoxFuture<'a, Option<bool>> {
-        Box::pin(async { None })
     }
 }
 

@@ -163,26 +163,6 @@ pub async fn downgrading(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<
     .await
 }
 
-/// Returns whether a member can apply downgrade entries, or `None` if no URL responds. Each failure
-/// is logged. Quorate 0.1 exits on such an entry, and is recognised by its lack of the downgrade
-/// endpoint.
-pub async fn reads_downgrades(dialer: &Dialer, member: &MemberRecord) -> Option<bool> {
-    for url in &peer_urls(member) {
-        match get(dialer, url, "/downgrade/enabled").await {
-            Ok(_) => return Some(true),
-            // Any error status other than 404 still shows that the endpoint exists.
-            Err(AnswerError::Status(status)) => return Some(status != StatusCode::NOT_FOUND),
-            Err(error) => tracing::warn!(
-                address = %format_args!("{url}/downgrade/enabled"),
-                "remote-member-id" = %MemberId(member.id),
-                error = %with_causes(&error),
-                "failed to get downgrade enabled status"
-            ),
-        }
-    }
-    None
-}
-
 /// Fetches a member's v2 index and its status. Returns `None` without a valid response, and
 /// `Some(None)` if the member lacks the endpoint.
 pub async fn v2_count(dialer: &Dialer, id: MemberId, urls: &[Url]) -> Option<Option<Count>> {

@@ -10,7 +10,6 @@ use std::collections::HashMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::future::BoxFuture;
 use http::{HeaderValue, Request, StatusCode, header};
 use http_body_util::Full;
 use hyper::client::conn::http1::SendRequest;
@@ -24,7 +23,6 @@ use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
 use super::client::{self, CallError, Dialer};
-use super::cluster_info;
 use super::renewals::{self, LEASES_MAX, Renewal, Renewals};
 use crate::member::{ChangeError, Leader, LeaderFuture, NOT_LEARNER, NoAnswer, RETRY};
 use crate::runtime::spawn::task;
@@ -300,10 +298,6 @@ impl Leader for LeaderClient {
             };
             self.ask(deadline, ask).await
         })
-    }
-
-    fn reads_downgrades<'a>(&'a self, member: &'a MemberRecord) -> BoxFuture<'a, Option<bool>> {
-        Box::pin(cluster_info::reads_downgrades(&self.dialer, member))
     }
 }
 

@@ -208,10 +208,10 @@ impl Donor {
 
     /// Sends a copy of everything applied so far. Returns the size of the database.
     async fn send(&self, request: CopyRequest, url: &Url) -> Result<u64, DonorError> {
-        let form = if request.head_last { Form::HeadLast } else { Form::FileWithChecksum };
         let ExportedSnapshot { snapshot, db, .. } =
-            snapshot_export::export(&self.shared, &self.actors.applier, &self.dir, form).await?;
-        let (size, crc32c) = (db.size, db.crc32c.unwrap_or(0));
+            snapshot_export::export(&self.shared, &self.actors.applier, &self.dir, Form::HeadLast)
+                .await?;
+        let size = db.size;
         let message = raftpb::Message {
             r#type: MSG_SNAP,
             from: self.member.id().0,
@@ -225,14 +225,10 @@ impl Donor {
         .encode_to_vec();
 
         let (chunks, mut unsent) = mpsc::channel::<io::Result<Bytes>>(2);
-        let put = wire::about_copy(Method::PUT, request.token);
-        let put = match request.head_last {
-            true => put.header(LIVE_BYTES, size),
-            false => put.header(header::CONTENT_LENGTH, 8 + message.len() as u64 + size),
-        };
-        let put = put
+        let put = wire::about_copy(Method::PUT, request.token)
+            .header(LIVE_BYTES, size)
             .header(header::HOST, client::host_header(url))
-            .header(wire::CHECKSUM, format!("{:x}", crc32c::crc32c_append(crc32c, &message)))
+            .header(wire::CHECKSUM, format!("{:x}", crc32c::crc32c(&message)))
             .body(Body::from_stream(stream::poll_fn(move |cx| unsent.poll_recv(cx))))
             .expect("numbers make a request");
         let (mut sender, connection) = self.dialer.http1(url).await?;

@@ -118,18 +118,15 @@ impl Repair {
         let message = incoming.message().await?;
         check(&message, request.member_id, need).map_err(FetchError::Invalid)?;
 
-        let (form, size) = match live {
-            Some(live) => (Form::HeadLast, live),
-            None => (Form::File, incoming.file_size().await?),
-        };
+        let size = live.ok_or(FetchError::Invalid("does not state its size"))?;
         let snapshot = message.snapshot.clone().expect("it was checked");
         let (installer, expected) = (self.deps.installer.clone(), snapshot.clone());
-        let transfer = on_disk(move || installer.receive(&expected, form)).await?;
+        let transfer = on_disk(move || installer.receive(&expected, Form::HeadLast)).await?;
         let from = MemberId(message.from);
         let mut progress = Progress::new(Metrics::global(), Direction::Receive, from, size);
         let transfer = incoming.store(transfer, &mut progress, std::future::pending()).await?;
-        let crc = transfer.check_end()?;
-        if checksum != Some(crc32c::crc32c_append(crc, &message.encode_to_vec()).into()) {
+        transfer.check_end()?;
+        if checksum != Some(crc32c::crc32c(&message.encode_to_vec()).into()) {
             return Err(FetchError::Invalid("does not match its checksum"));
         }
         delivery.arrived.send(()).ok();

@@ -313,11 +313,8 @@ impl Repair {
                     }
                 };
             let (url, offer) = &donors[attempt % donors.len()];
-            let is_converted =
-                self.deps.installer.converts() && !cluster.states[url].sends_head_last;
-            let stored = offer.stored_bytes.filter(|_| !is_converted);
-            let bytes = self.deps.installer.stream_bytes(offer.live_bytes, stored);
-            self.check_space(need, bytes, is_converted).await?;
+            let bytes = self.deps.installer.stream_bytes(offer.live_bytes, offer.stored_bytes);
+            self.check_space(need, bytes).await?;
             let request = CopyRequest {
                 cluster_id: cluster.id.unwrap_or_default().0,
                 member_id: cluster.own.unwrap_or_default().0,

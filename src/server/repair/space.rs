@@ -16,18 +16,13 @@ use super::{Refusal, Repair, on_disk};
 
 impl Repair {
     /// Ensures that there is space for a copy of `live_bytes`. Call this only once a donor has
-    /// offered a copy. A copy that `is_converted` needs its space twice.
-    pub(super) async fn check_space(
-        &self,
-        need: Need,
-        live_bytes: u64,
-        is_converted: bool,
-    ) -> Result<(), Refusal> {
+    /// offered a copy.
+    pub(super) async fn check_space(&self, need: Need, live_bytes: u64) -> Result<(), Refusal> {
         let installer = self.deps.installer.clone();
         let received = move || installer.remove_unfinished().and(installer.received_engines());
         let received = on_disk(received).await.map_err(ReplaceError::from)?;
         let (free_bytes, segment_bytes) = (self.deps.free_bytes, self.deps.wal.segment_end());
-        let needed = move |live_bytes| repair_bytes(need, live_bytes, segment_bytes, is_converted);
+        let needed = move |live_bytes| repair_bytes(need, live_bytes, segment_bytes);
         self.with_dir(move |dir| make_room(dir, live_bytes, &needed, &received, &free_bytes)).await
     }
 }
@@ -150,7 +145,7 @@ mod tests {
             home: Some(Home::own(member.join("engine"))),
             disk,
         };
-        let needed = |live_bytes| repair_bytes(Need::Barrier, live_bytes, 1 << 20, true);
+        let needed = |live_bytes| repair_bytes(Need::Barrier, live_bytes, 1 << 20);
         let free = needed(1000) + 1000 - lacking * used_bytes(&member.join(files[0]));
         let result = make_room(&dir, 1000, &needed, &[], &|_| Some(free));
         assert!(matches!(result, Ok(()) | Err(Refusal::NoSpace { .. })), "{result:?}");

@@ -56,7 +56,7 @@ pub struct PeerState {
     /// The members that have reported the same restore ID as this member.
     #[serde(default)]
     pub restored: Vec<MemberId>,
-    /// Whether this member follows [`CopyRequest::head_last`].
+    /// Without this, release 0.7.0 demands the room for two copies.
     #[serde(default)]
     pub sends_head_last: bool,
     /// Whether this member is short of disk space.
@@ -124,8 +124,7 @@ pub struct CopyRequest {
     /// accepted.
     pub token: u64,
     pub barrier: bool,
-    /// Whether the head of the database may come last. The copy then has the header
-    /// [`LIVE_BYTES`](crate::peer::snapshot::LIVE_BYTES).
+    /// Always true. Without it, release 0.7.0 sends a plain file.
     #[serde(default)]
     pub head_last: bool,
 }

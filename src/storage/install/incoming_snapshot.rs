@@ -75,7 +75,7 @@ impl Installer {
     ) -> Result<IncomingSnapshot, InstallError> {
         let index = index_of(snapshot);
         let content = match form {
-            Form::File | Form::FileWithChecksum => Content::File(self.snaps.receive_db(index)?),
+            Form::File => Content::File(self.snaps.receive_db(index)?),
             Form::HeadLast => {
                 let store = self.is_persistent().then(StoreBuilder::default);
                 let target = Target { place: self.place(index)?, store };
@@ -141,15 +141,14 @@ impl IncomingSnapshot {
         Ok(())
     }
 
-    /// Call this after the last byte. Returns the CRC-32C of a file, or 0 for a stream, which has
-    /// its own.
+    /// Call this after the last byte.
     ///
     /// # Errors
     /// If a stream is incomplete.
-    pub fn check_end(&self) -> Result<u32, InstallError> {
+    pub fn check_end(&self) -> Result<(), InstallError> {
         match &self.content {
-            Content::File(file) => Ok(file.crc32c()),
-            Content::HeadLast(decoder, _) => Ok(decoder.head().map(|_| 0)?),
+            Content::File(_) => Ok(()),
+            Content::HeadLast(decoder, _) => Ok(decoder.head().map(drop)?),
         }
     }
 

@@ -181,11 +181,6 @@ impl Installer {
         &self.snaps
     }
 
-    /// Whether a received file has to be converted, which takes the room of a second copy.
-    pub fn converts(&self) -> bool {
-        self.own_home().is_some()
-    }
-
     /// The location of the engine's files, if it has a directory to itself.
     fn own_home(&self) -> Option<&Home> {
         self.home.as_ref().filter(|home| home.file.is_none())

@@ -42,8 +42,6 @@ pub trait Permit: std::fmt::Debug + Send + Sync {
 pub enum Form {
     /// A bbolt file. Its first pages depend on all rows, so a first pass counts them.
     File,
-    /// The same, and the first pass also computes the CRC-32C.
-    FileWithChecksum,
     /// A [`head_last`](quorate_core::bbolt::head_last) stream, which takes one pass.
     HeadLast,
 }
@@ -54,8 +52,6 @@ pub struct Database {
     pub form: Form,
     /// The length of a file. For [`Form::HeadLast`], the engine's live bytes, which are near it.
     pub size: u64,
-    /// Set for [`Form::FileWithChecksum`].
-    pub crc32c: Option<u32>,
     queue: Arc<Queue>,
     /// The unread part of the last chunk.
     rest: Bytes,
@@ -66,7 +62,7 @@ impl Database {
     pub fn of_file(file: Result<Bytes, String>) -> Self {
         let (queue, rest) = (Arc::<Queue>::default(), file.clone().unwrap_or_default());
         queue.end(file.map(drop));
-        Database { form: Form::File, size: rest.len() as u64, crc32c: None, queue, rest }
+        Database { form: Form::File, size: rest.len() as u64, queue, rest }
     }
 
     /// Whether writes need the space of the temporary file. A reader that waits has to drop the
@@ -139,16 +135,10 @@ impl Producer<'_> {
     pub fn run(&self, view: &dyn View, deliver: impl FnOnce(Database)) -> Result<(), WriteError> {
         let queue = Arc::<Queue>::default();
         let mut writer = Writer::new(self, queue.clone());
-        let (layout, crc32c) = self.plan(view, &writer)?;
+        let layout = self.plan(view, &writer)?;
         let size = layout.map_or(self.live_bytes, |layout| layout.bytes());
         writer.expect(size);
-        deliver(Database {
-            form: self.form,
-            size,
-            crc32c,
-            queue: queue.clone(),
-            rest: Bytes::new(),
-        });
+        deliver(Database { form: self.form, size, queue: queue.clone(), rest: Bytes::new() });
         let written = match layout {
             Some(layout) => with_tables(view, self.target, |it| layout.write(&mut writer, it)),
             None => write_tables_head_last(view, self.target, &mut writer),
@@ -161,19 +151,11 @@ impl Producer<'_> {
     }
 
     /// Makes the first pass, if the form needs one.
-    fn plan(
-        &self,
-        view: &dyn View,
-        writer: &Writer<'_>,
-    ) -> Result<(Option<Layout>, Option<u32>), WriteError> {
+    fn plan(&self, view: &dyn View, writer: &Writer<'_>) -> Result<Option<Layout>, WriteError> {
         with_tables(view, self.target, |buckets| {
             writer.watching(buckets, |buckets| match self.form {
-                Form::File => Ok((Some(Layout::plan(buckets, PAGE_BYTES)?), None)),
-                Form::FileWithChecksum => {
-                    let (layout, crc32c) = Layout::plan_with_crc32c(buckets, PAGE_BYTES)?;
-                    Ok((Some(layout), Some(crc32c)))
-                }
-                Form::HeadLast => Ok((None, None)),
+                Form::File => Ok(Some(Layout::plan(buckets, PAGE_BYTES)?)),
+                Form::HeadLast => Ok(None),
             })
         })
     }

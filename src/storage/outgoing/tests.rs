@@ -10,7 +10,7 @@ use super::*;
 use crate::spool::RESERVE_BYTES;
 
 const MIB: u64 = 1 << 20;
-const FORMS: [Form; 3] = [Form::File, Form::FileWithChecksum, Form::HeadLast];
+const FORMS: [Form; 2] = [Form::File, Form::HeadLast];
 
 /// Returns an engine with more data than a stream's queue holds, and with values both larger and
 /// smaller than a chunk.
@@ -84,8 +84,7 @@ fn a_reader_that_keeps_up_needs_no_file() {
             db.read_to_end(&mut read).unwrap();
             assert!(read == expected);
             let size = if form == Form::HeadLast { 4 * MIB } else { expected.len() as u64 };
-            let crc32c = (form == Form::FileWithChecksum).then(|| crc32c::crc32c(&expected));
-            assert_eq!((db.size, db.crc32c), (size, crc32c));
+            assert_eq!(db.size, size);
         };
         let (producer, mut reader) = (Producer { form, ..producer(&|| None) }, None);
         let deliver = |db| reader = Some(thread::spawn(move || check(db)));

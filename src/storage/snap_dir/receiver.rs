@@ -65,11 +65,6 @@ impl DbReceiver {
         self.at
     }
 
-    /// The CRC-32C of the bytes so far.
-    pub fn crc32c(&self) -> u32 {
-        self.crc
-    }
-
     /// The temporary name of the file.
     pub fn path(&self) -> &Path {
         &self.aside

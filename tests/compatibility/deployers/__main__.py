@@ -10,7 +10,7 @@ import copies
 import sandbox
 import servers
 import table
-from servers import ETCD, OLDER_ETCD, QUORATE, RELEASED, Server
+from servers import ETCD, OLDER_ETCD, QUORATE, Server
 from system import Failure
 
 # The exit code by which automake and others mark a skipped test.
@@ -26,13 +26,12 @@ def parse() -> argparse.Namespace:
     commands = parser.add_subparsers(dest="command", required=True)
     cases = commands.add_parser("cases", parents=[common], help="print the table of cases")
     cases.add_argument("names", nargs="*", metavar="CASE", help=f"all, or some of: {' '.join(table.CASES)}")
-    cases.add_argument("--released", type=Path, metavar="PATH", help="the program of release 0.5.0")
     cases.add_argument("--jobs", type=int, default=3, help="how many cases run at once")
     cases.add_argument("--logs", type=Path, metavar="DIR", help="keep the logs of the members here")
     copying = commands.add_parser("copies", parents=[common], help="copy the database file under writes")
     copying.add_argument("--count", type=int, default=500)
     copying.add_argument("--rate", type=int, default=200, help="writes a second")
-    copying.set_defaults(names=[], released=None)
+    copying.set_defaults(names=[])
     possible = commands.add_parser("possible", help="only tell by the exit code whether this machine can run the cases")
     possible.set_defaults(stage=None)
     options = parser.parse_args()
@@ -40,7 +39,7 @@ def parse() -> argparse.Namespace:
         return options
     if unknown := set(options.names) - set(table.CASES):
         parser.error(f"no case is called {', '.join(unknown)}: see --help")
-    if not (options.quorate or options.etcd or options.released):
+    if not (options.quorate or options.etcd):
         parser.error("name a server, for example with --quorate target/debug/quorate")
     return options
 
@@ -48,14 +47,12 @@ def parse() -> argparse.Namespace:
 def supervise(options: argparse.Namespace) -> int:
     """Unpacks the servers once, for all cases."""
     cases = (options.names or table.CASES) if options.command == "cases" else []
-    chosen = [it for it, on in {ETCD: options.etcd, QUORATE: options.quorate, RELEASED: options.released}.items() if on]
+    chosen = [it for it, on in {ETCD: options.etcd, QUORATE: options.quorate}.items() if on]
     servers.install_etcd(ETCD, servers.VERSION)
     if {"rke2", table.FROM_OLDER} & set(cases):
         servers.install_etcd(OLDER_ETCD, servers.OLDER)
     if options.quorate:
         servers.install_quorate(options.quorate, with_tarball="kubespray" in cases)
-    if options.released:
-        servers.install_released(options.released)
     if cases:
         return table.run(cases, chosen, options.jobs)
     commands = [sandbox.again("--stage", "copies", server.name) for server in chosen]

@@ -61,7 +61,7 @@ class Server:
         return Image(layer, env, has_shell=True)
 
 
-QUORATE, RELEASED, ETCD, OLDER_ETCD = Server("quorate"), Server("0.5.0"), Server("etcd"), Server(f"etcd-{OLDER}")
+QUORATE, ETCD, OLDER_ETCD = Server("quorate"), Server("etcd"), Server(f"etcd-{OLDER}")
 
 
 def place(source: Path, target: Path) -> None:
@@ -117,17 +117,8 @@ def install_etcd(server: Server, version: str) -> None:
         place(programs / name, server.tarball / f"etcd-v{version}-linux-{ARCHITECTURE}" / name)
 
 
-def install_released(program: Path) -> None:
-    programs = lay_out(RELEASED, data_mode=0o1777)
-    shutil.copy(program, programs / "quorate")
-    for name in PROGRAMS:
-        (programs / name).symlink_to("quorate")
-    for entry in programs.iterdir():
-        place(entry, RELEASED.tarball / f"quorate-0.5.0-linux-{ARCHITECTURE}" / entry.name)
-
-
 def lay_out(server: Server, data_mode: int) -> Path:
-    """Makes what the images of etcd and of release 0.5.0 share, and returns the directory for the programs."""
+    """Makes the skeleton of an image of etcd, and returns the directory for the programs."""
     root = server.home / "image"
     for folder, mode in {"usr/local/bin": 0o755, "var/lib/etcd": data_mode, "tmp": 0o1777}.items():
         (root / folder).mkdir(parents=True)

@@ -8,13 +8,11 @@ from pathlib import Path
 import sandbox
 import story
 from cases import DEPLOYERS
-from servers import RELEASED, Server
+from servers import Server
 from system import Failure
 
 FROM_OLDER = "from-3.6"
 CASES = [*DEPLOYERS, FROM_OLDER]
-# The steps that need the database file. If release 0.5.0 passed them, they would not show what they are meant to.
-RELEASED_FAILS = {"talos": "restore", "rke2": "restart", "k0smotron": "restart"}
 SECONDS = 480
 
 
@@ -52,7 +50,7 @@ def cell(case: str, server: Server) -> str:
     result = "passes" if passes else f"fails: {steps[-1]}"
     told = [line for line in lines if not line.startswith("step: ")]
     report = [f"{case} with {server.name} {result} ({time.monotonic() - began:.0f} s)"]
-    print("\n    ".join(report + (told[-1:] if server == RELEASED else told)), flush=True)
+    print("\n    ".join(report + told), flush=True)
     return result
 
 
@@ -63,10 +61,4 @@ def run(cases: list[str], servers: list[Server], jobs: int) -> int:
     print("| --- " * (len(servers) + 1) + "|")
     for case in cases:
         print(f"| {case} | " + " | ".join(cells[case, server].result() for server in servers) + " |")
-    return int(not all(is_expected(case, server, it.result()) for (case, server), it in cells.items()))
-
-
-def is_expected(case: str, server: Server, result: str) -> bool:
-    if server != RELEASED:
-        return result == "passes"
-    return case not in RELEASED_FAILS or result == f"fails: {RELEASED_FAILS[case]}"
+    return int(any(it.result() != "passes" for it in cells.values()))

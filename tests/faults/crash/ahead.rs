@@ -1,8 +1,7 @@
 //! Tests that a member still starts after being killed while it has applied entries that its WAL
 //! has not synced.
 //!
-//! `CRASH_ROUNDS` is the number of kills. `AHEAD_RELEASE` names the binary of an earlier release,
-//! which is then also run on the data directory.
+//! `CRASH_ROUNDS` is the number of kills.
 
 use std::path::PathBuf;
 
@@ -17,8 +16,7 @@ use crate::kit::scenario::metric;
 const VICTIM: usize = 2;
 
 /// After each kill, the next of `successors` starts on the directory. `None` is this build.
-async fn kill_ahead(engine: &str, mut successors: Vec<Option<PathBuf>>) {
-    successors.extend(std::env::var_os("AHEAD_RELEASE").map(|path| Some(path.into())));
+async fn kill_ahead(engine: &str, successors: Vec<Option<PathBuf>>) {
     let rounds = std::env::var("CRASH_ROUNDS").map_or(successors.len(), |it| it.parse().unwrap());
     // Snapshots and engine commits fall due while the WAL hangs.
     let options = Options::default().with(&["--snapshot-count=20", "--backend-batch-limit=50"]);

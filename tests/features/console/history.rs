@@ -138,18 +138,13 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     // Only a later write shows that the backup has all writes up to the moment.
     let later = json!({ "key": b64("other"), "moment": "now" });
     page.poll("backup/get", later, |reply| reply["entry"].is_object()).await;
-    let mut revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
-    let plan = page.ok("revert/plan", revert.clone()).await;
+    let revert = json!({ "key": b64("p/"), "prefix": true, "to": { "moment": moment } });
+    let plan = page.ok("revert/plan", revert).await;
     assert_eq!(texts(&plan["steps"], "key"), ["p/a"]);
     let state = plan["backupState"].as_str().unwrap();
     assert!(state.ends_with(&format!("revision {written}")), "{state}");
     assert_eq!(page.ok("plan/apply", json!({ "plan": plan["plan"] })).await["created"], 1);
     assert_eq!(page.entry("p/a").await["value"], b64("precious"));
-
-    let written = page.entry("p/a").await["modRevision"].take();
-    page.ok("delete", json!({ "key": b64("p/a"), "modRevision": written })).await;
-    revert["plannedAt"] = page.ok("revert/plan", revert.clone()).await["plannedAt"].take();
-    assert_eq!(page.ok("revert/apply", revert).await["created"], 1);
     let unknown = json!({ "key": b64("p/a"), "moment": "teatime" });
     assert_eq!(page.refused("backup/get", unknown).await, "400 invalid");
 }

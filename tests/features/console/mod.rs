@@ -6,7 +6,6 @@ mod command;
 mod guards;
 mod history;
 mod keys;
-mod revert_apply;
 mod sessions;
 mod shares;
 mod users;

@@ -68,8 +68,6 @@ export interface Routes {
     { revision: Revision /** Up to this one, they came within a second of it. */; latest: Revision },
   ];
   "revert/plan": [RevertRequest, Plan];
-  /** For callers of release 0.3.0: plans again at `plannedAt`, and writes. The page uses "plan/apply". */
-  "revert/apply": [RevertRequest & { plannedAt: Revision }, Outcome];
   "undo/plan": [UndoRequest, Plan];
   "plan/steps": [{ plan: string; offset: number }, { steps: Step[] }];
   "plan/values": [{ plan: string; key: Bytes }, { current: Entry | null; target: Entry | null }];
@@ -470,8 +468,6 @@ export interface RevertRequest extends PlanOptions {
   key: Bytes;
   prefix?: boolean;
   to: Source;
-  /** That of an earlier plan, to get it again. */
-  plannedAt?: Revision;
 }
 export interface UndoRequest extends Pick<PlanOptions, "withLeases" | "unmarked"> {
   revision: Revision;

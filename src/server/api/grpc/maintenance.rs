@@ -183,7 +183,6 @@ impl Maintenance {
         member.read_index().await?;
         let now = member.now();
         downgrade::check(&now.members, target, now.v2_keys()).map_err(status::of)?;
-        member.check_downgrade_readers().await.map_err(status::of)?;
         Ok(target)
     }
 

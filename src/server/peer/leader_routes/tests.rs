@@ -290,21 +290,6 @@ fn a_leader_that_lacks_the_path_for_several_keep_alives_gets_each_alone() {
 }
 
 #[test]
-fn a_member_without_a_page_about_downgrades_does_not_read_their_entries() {
-    actix::System::new().block_on(async {
-        // Like Quorate 0.1, this server has no downgrade endpoint.
-        let (listener, url) = port();
-        let _old = lead(member(1, &[url.as_str()], TIMEOUT), listener);
-        let own = member(2, &[url.as_str()], TIMEOUT).member;
-        let others = LeaderClient::new(own.shared().clone(), Dialer::clear(TIMEOUT));
-        for (url, reads) in [(url.as_str(), Some(false)), ("http://127.0.0.1:1", None)] {
-            let other = MemberRecord { peer_urls: vec![url.to_owned()], ..MemberRecord::default() };
-            assert_eq!(others.reads_downgrades(&other).await, reads, "{url}");
-        }
-    });
-}
-
-#[test]
 fn a_leader_that_hangs_is_left_for_the_next_one() {
     // Test both a single keep-alive and a batch of two.
     for ids in [&[7][..], &[7, 7]] {

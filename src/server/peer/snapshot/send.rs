@@ -184,7 +184,7 @@ async fn send(
     // The receiver's process may have been replaced since the question. Then it lacks the path.
     let (request, checks_v2) = match db.form {
         Form::HeadLast => (with_sizes(&net, Request::post(HEAD_LAST_PATH), db.size), false),
-        Form::File | Form::FileWithChecksum => (Request::post(FILE_PATH), has_v2_keys),
+        Form::File => (Request::post(FILE_PATH), has_v2_keys),
     };
     let (progress, sent) =
         (Progress::new(net.metrics, Direction::Send, to, db.size), Arc::default());
