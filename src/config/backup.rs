@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use quorate_flags::value::with_days;
+
 use super::Config;
 use super::error::ConfigError;
 
@@ -72,23 +74,6 @@ impl Config {
 fn may_mean_months(text: &str) -> bool {
     let mut units = text.split(|char: char| !char.is_alphabetic());
     units.any(|unit| unit == "M" || (unit == "m" && text.contains(['y', 'Y'])))
-}
-
-/// Parses a Go duration that may also start with years (of 365 days), weeks and days.
-fn with_days(text: &str) -> Option<Duration> {
-    let text = text.trim().to_lowercase();
-    let go = |text: &str| quorate_flags::value::duration(text).ok();
-    let (mut sum, mut rest) = (Duration::ZERO, &*text);
-    for (unit, hours) in [('y', 365 * 24), ('w', 7 * 24), ('d', 24)] {
-        if let Some((count, after)) = rest.split_once(unit) {
-            sum = sum.checked_add(go(&format!("{count}h"))?.checked_mul(hours)?)?;
-            if after.is_empty() {
-                return Some(sum);
-            }
-            rest = after;
-        }
-    }
-    sum.checked_add(go(rest)?)
 }
 
 #[cfg(test)]

@@ -8,7 +8,6 @@ use quorate_flags::address::without_password;
 
 use super::renamed::{self, Form};
 use super::slot::Slot;
-use super::types::words;
 use super::{Config, hold};
 
 /// A flag, together with the environment variable and the file key for the same setting.
@@ -33,7 +32,7 @@ enum Key {
     None,
 }
 
-words! {
+quorate_flags::words! {
     /// The sections of `--help`.
     Group {
         Member = "Member and storage",

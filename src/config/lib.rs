@@ -28,7 +28,6 @@ mod hold;
 pub mod limits;
 pub mod load;
 pub mod notice;
-pub mod number;
 mod renamed;
 pub mod slot;
 pub mod types;
@@ -51,10 +50,11 @@ pub use gates::{FeatureGates, Gate};
 pub use hold::Hold;
 pub use load::{Asked, Surroundings, load};
 pub use notice::Notice;
-pub use quorate_flags::duration;
+pub use quorate_flags::{duration, number};
+pub use quorate_telemetry::logging::{Log, LogFormat, LogLevel, LogOutput, Rotation};
 pub use types::{
-    AuthToken, ClusterState, CompactionMode, JwtOptions, LogFormat, LogLevel, LogOutput,
-    MetricsDetail, Origins, ProxyMode, Retention, Rotation,
+    AuthToken, ClusterState, CompactionMode, JwtOptions, MetricsDetail, Origins, ProxyMode,
+    Retention,
 };
 pub use url::{Scheme, Url};
 
@@ -567,17 +567,6 @@ pub struct Observe {
     pub warning_apply_duration: Duration,
     /// A unary request slower than this is logged.
     pub warning_unary_request_duration: Duration,
-}
-
-/// Where log lines go and how they look.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Log {
-    /// At least one output.
-    pub outputs: Vec<LogOutput>,
-    pub level: LogLevel,
-    pub format: LogFormat,
-    /// The rotation of the log file in `outputs`. Only a single file can be rotated.
-    pub rotation: Option<Rotation>,
 }
 
 /// The settings of the audit log.

@@ -5,49 +5,13 @@ use std::fmt;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use quorate_flags::words;
+
 use super::duration::{self, GoDuration};
 
 /// The default of `--log-rotation-config-json`.
 pub const DEFAULT_ROTATION: &str =
     r#"{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}"#;
-
-macro_rules! words {
-    ($(#[$doc:meta])* $name:ident { $($(#[$variant_doc:meta])* $variant:ident = $word:literal),+ $(,)? }) => {
-        $(#[$doc])*
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
-        pub enum $name {
-            $($(#[$variant_doc])* $variant),+
-        }
-
-        impl $name {
-            /// Every value, in the order of the declaration.
-            pub const ALL: &[$name] = &[$($name::$variant),+];
-
-            /// Returns the value's name in a flag, a variable or a file.
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $($name::$variant => $word),+
-                }
-            }
-
-            /// Parses a value from its name.
-            pub fn from_name(word: &str) -> Option<Self> {
-                match word {
-                    $($word => Some($name::$variant),)+
-                    _ => None,
-                }
-            }
-        }
-
-        impl std::fmt::Display for $name {
-            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-                f.write_str(self.name())
-            }
-        }
-    };
-}
-
-pub(super) use words;
 
 words! {
     /// Whether the first start bootstraps a new cluster or joins an existing one.
@@ -75,24 +39,6 @@ words! {
         Basic = "basic",
         /// Also measures the time of each gRPC call, by method.
         Extensive = "extensive",
-    }
-}
-
-words! {
-    /// How a log line is written.
-    LogFormat { Json = "json", Console = "console" }
-}
-
-words! {
-    /// The minimum severity that is logged.
-    LogLevel {
-        Debug = "debug",
-        Info = "info",
-        Warn = "warn",
-        Error = "error",
-        Dpanic = "dpanic",
-        Panic = "panic",
-        Fatal = "fatal",
     }
 }
 
@@ -159,41 +105,6 @@ impl Origins {
             Origins::Any => true,
             Origins::Only(origins) => origins.contains(origin),
         }
-    }
-}
-
-/// A destination of log lines.
-#[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Debug)]
-pub enum LogOutput {
-    Stderr,
-    Stdout,
-    /// Throws every line away.
-    Null,
-    /// systemd's journal; always the only output.
-    Journal,
-    /// Appended to; created if missing.
-    File(PathBuf),
-}
-
-/// The settings of log rotation.
-#[derive(Clone, PartialEq, Eq, Debug, serde::Deserialize)]
-#[serde(default)]
-pub struct Rotation {
-    /// The maximum size of a file in MiB. 0 means 100.
-    pub maxsize: u64,
-    /// Days after which an old file is deleted; 0: never.
-    pub maxage: u64,
-    /// The number of old files that are kept. 0 keeps all files.
-    pub maxbackups: u64,
-    /// Whether the time in an old file's name is local instead of UTC.
-    pub localtime: bool,
-    /// Whether old files are compressed with gzip.
-    pub compress: bool,
-}
-
-impl Default for Rotation {
-    fn default() -> Self {
-        Rotation { maxsize: 100, maxage: 0, maxbackups: 0, localtime: false, compress: false }
     }
 }
 

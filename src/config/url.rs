@@ -7,9 +7,7 @@ use std::path::PathBuf;
 
 use quorate_flags::value::list;
 
-use super::types::words;
-
-words! {
+quorate_flags::words! {
     /// The scheme of a URL.
     Scheme {
         Http = "http",

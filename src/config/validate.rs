@@ -19,11 +19,9 @@ use super::error::{ConfigError, Unlisted};
 use super::gates::Gate;
 use super::load::Sources;
 use super::notice::Notice;
-use super::types::{
-    AuthToken, ClusterState, CompactionMode, LogFormat, LogLevel, LogOutput, MetricsDetail,
-    ProxyMode, Retention, Rotation,
-};
+use super::types::{AuthToken, ClusterState, CompactionMode, MetricsDetail, ProxyMode, Retention};
 use super::url::{self, Scheme, Url, UrlError};
+use super::{LogFormat, LogLevel, LogOutput, Rotation};
 
 use super::{
     Config, DEFAULT_CLIENT_URL, DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_QUOTA_BYTES, PhysicalQuota,

@@ -34,18 +34,9 @@ pub enum YamlError {
 /// Decodes a file as UTF-8, or as UTF-16 if it has that byte-order mark, as files saved on Windows
 /// do.
 pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
-    let wide = |bytes: &[u8], name, unit: fn([u8; 2]) -> u16| {
-        let (units, rest) = bytes.as_chunks();
-        let text = char::decode_utf16(units.iter().map(|&pair| unit(pair))).collect();
-        let text: Result<String, _> = text;
-        text.ok().filter(|_| rest.is_empty()).map(Cow::Owned).ok_or(YamlError::Encoding(name))
-    };
-    match bytes {
-        [0xff, 0xfe, rest @ ..] => wide(rest, "UTF-16 (little-endian)", u16::from_le_bytes),
-        [0xfe, 0xff, rest @ ..] => wide(rest, "UTF-16 (big-endian)", u16::from_be_bytes),
-        [0xef, 0xbb, 0xbf, rest @ ..] | rest => {
-            str::from_utf8(rest).map(Cow::Borrowed).map_err(|_| YamlError::Encoding("UTF-8"))
-        }
+    match encoding_rs::UTF_8.decode(bytes) {
+        (text, _, false) => Ok(text),
+        (_, encoding, true) => Err(YamlError::Encoding(encoding.name())),
     }
 }
 

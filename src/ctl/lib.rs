@@ -55,8 +55,7 @@ use globals::Globals;
 use output::tell;
 
 pub use completion::{completed_command, script as completion, with_choices};
-pub use output::{drawn as table, listed, write_text};
-pub use values::size;
+pub use output::{listed, write_text};
 pub use web_console::command as console_command;
 
 /// The etcdctl version whose output we reproduce.

@@ -5,6 +5,7 @@ use std::os::unix::ffi::{OsStrExt, OsStringExt};
 
 use bytes::Bytes;
 pub use quorate_flags::duration::GoDuration;
+pub use quorate_flags::number::size;
 pub use quorate_flags::value::duration;
 
 use crate::failure::Failure;
@@ -66,18 +67,6 @@ pub fn argument(bytes: Vec<u8>) -> OsString {
 /// range.
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     quorate_inspect::span::Span::prefix(prefix).range_end()
-}
-
-/// Formats a size as etcdctl does: `20 kB`, `2.1 GB`.
-pub fn size(bytes: u64) -> String {
-    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
-    if bytes < 10 {
-        return format!("{bytes} B");
-    }
-    let unit = bytes.ilog(1000) as usize;
-    let tenths = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
-    let decimals = usize::from(tenths < 10.0);
-    format!("{tenths:.decimals$} {}", UNITS[unit])
 }
 
 /// Warns if pruning `prefix` covers more than one directory.

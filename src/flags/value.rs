@@ -71,6 +71,23 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     crate::duration::parse(text)?.to_std().ok_or_else(|| format!("{text} is negative"))
 }
 
+/// Parses a Go duration that may also start with years (of 365 days), weeks and days.
+pub fn with_days(text: &str) -> Option<Duration> {
+    let text = text.trim().to_lowercase();
+    let go = |text: &str| duration(text).ok();
+    let (mut sum, mut rest) = (Duration::ZERO, &*text);
+    for (unit, hours) in [('y', 365 * 24), ('w', 7 * 24), ('d', 24)] {
+        if let Some((count, after)) = rest.split_once(unit) {
+            sum = sum.checked_add(go(&format!("{count}h"))?.checked_mul(hours)?)?;
+            if after.is_empty() {
+                return Some(sum);
+            }
+            rest = after;
+        }
+    }
+    sum.checked_add(go(rest)?)
+}
+
 /// Parses a message size limit. A negative number becomes 0, which stands for the default.
 ///
 /// # Errors

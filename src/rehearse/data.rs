@@ -20,7 +20,7 @@ use quorate_core::mvcc::compact::SCHEDULED;
 use quorate_core::mvcc::encoding::parse_revision_key;
 use quorate_core::types::{ClusterId, LeaseId, MemberId};
 use quorate_ctl::program::DigestVerifier;
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_proto::etcdserverpb::RangeRequest;
 use quorate_proto::{KeyValue, authpb, leasepb};
 use quorate_storage::FileError;

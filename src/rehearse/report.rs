@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use serde::Serialize;
 use serde_json::{Value, json};
 

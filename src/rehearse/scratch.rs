@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use engine_api::{Batch, Durability};
 use engine_shared::files::free_bytes;
 use nix::sys::statfs::{TMPFS_MAGIC, statfs};
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_storage::FileError;
 use quorate_storage::offline::backend::NamedEngine;
 use quorate_storage::offline::error::OfflineError;

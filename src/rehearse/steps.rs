@@ -7,7 +7,7 @@ use quorate_config::Config;
 use quorate_core::apply::Effects;
 use quorate_core::cluster::membership::Version;
 use quorate_core::types::MemberId;
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_health::{Cluster, Id, Member};
 use quorate_proto::walpb;
 use quorate_storage::offline::backend::{Backend, NamedEngine};

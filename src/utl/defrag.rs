@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use engine_api::{Reclaim, Reclaimed};
 use engine_shared::free_space::FileSystem;
-use quorate_ctl::size;
+use quorate_flags::number::size;
 
 use super::error::UtlError;
 use quorate_storage::defrag;

@@ -15,7 +15,6 @@ mod member_file;
 mod migrate;
 mod output;
 mod progress;
-mod quote;
 mod signals;
 pub mod snapshot;
 

@@ -77,7 +77,7 @@ pub fn formatted(form: Format, cells: &[Cell], json: &impl Serialize) -> String 
         Format::Table => {
             let heading: Vec<&str> = cells.iter().map(|cell| cell.heading).collect();
             let row = cells.iter().map(|cell| cell.text.clone()).collect();
-            quorate_ctl::table(&heading, &[row])
+            quorate_flags::table::drawn(&heading, &[row])
         }
     }
 }

@@ -3,8 +3,6 @@
 //!
 //! The page is also well-formed XML: every element is closed.
 
-use time::OffsetDateTime;
-
 use super::chart::{self, Bar, Line, add, escaped};
 use super::model::{Command, Figure, Group, Measure, Outcome, Report, Run, Sample, Set, ratio};
 use super::table;
@@ -381,9 +379,9 @@ fn foot(page: &mut String, report: &Report) {
 
 /// Formats a Unix time as a UTC date.
 fn date(unix_s: u64) -> String {
-    let moment = i64::try_from(unix_s).ok().map(OffsetDateTime::from_unix_timestamp);
+    let moment = i64::try_from(unix_s).ok().map(jiff::Timestamp::from_second);
     match moment {
-        Some(Ok(moment)) => moment.date().to_string(),
+        Some(Ok(moment)) => moment.strftime("%F").to_string(),
         // The time of an edited report can be out of range, while its other values are still right.
         _ => format!("{unix_s} s after 1970"),
     }

@@ -255,9 +255,9 @@ impl HttpClient {
             if !is_tls {
                 return Ok(io);
             }
-            let tunnel = proxy.tunnel(&mut io, endpoint.authority.as_str()).await;
-            tunnel.map_err(|error| through(error.to_string()))?;
-            self.secure(endpoint, io).await
+            let tunnel = proxy.tunnel(io, endpoint.authority.as_str()).await;
+            let tunnel = tunnel.map_err(|error| through(error.to_string()))?;
+            self.secure(endpoint, Box::new(tunnel)).await
         };
         match timeout(self.dial_timeout, dialing).await {
             Ok(done) => done.map_err(failed),

@@ -1,17 +1,16 @@
 //! Connections through an HTTP proxy.
 
-use std::fmt::Write as _;
-use std::io;
+use std::error::Error;
 use std::str::FromStr;
 
-use http::HeaderValue;
+use http::header::{HOST, PROXY_AUTHORIZATION};
+use http::{HeaderValue, Request};
+use hyper::upgrade::Upgraded;
+use hyper_util::rt::TokioIo;
 use percent_encoding::percent_decode_str;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{Credentials, Endpoint};
-
-/// The size limit for a proxy's response to CONNECT. No valid response is this long.
-const ANSWER_MAX: usize = 16 << 10;
 
 /// An HTTP proxy: `http://host:port`, `https://host:port` or `host:port`, with `user:password@` if
 /// it requires authentication.
@@ -50,38 +49,24 @@ impl FromStr for Proxy {
 }
 
 impl Proxy {
-    /// Opens a CONNECT tunnel to `authority` over `io`. Afterwards `io` carries the end-to-end
-    /// traffic.
+    /// Opens a CONNECT tunnel to `authority` over `io`.
     pub(super) async fn tunnel(
         &self,
-        io: &mut (impl AsyncRead + AsyncWrite + Unpin),
+        io: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
         authority: &str,
-    ) -> io::Result<()> {
-        let mut request = format!("CONNECT {authority} HTTP/1.1\r\nHost: {authority}\r\n");
-        if let Some(value) = self.authorization.as_ref().and_then(|value| value.to_str().ok()) {
-            write!(request, "Proxy-Authorization: {value}\r\n").expect("a text takes everything");
+    ) -> Result<TokioIo<Upgraded>, Box<dyn Error + Send + Sync>> {
+        let mut request = Request::connect(authority).header(HOST, authority).body(String::new())?;
+        request
+            .headers_mut()
+            .extend(self.authorization.clone().map(|it| (PROXY_AUTHORIZATION, it)));
+        let (mut sender, connection) =
+            hyper::client::conn::http1::handshake(TokioIo::new(io)).await?;
+        tokio::spawn(connection.with_upgrades());
+        let answer = sender.send_request(request).await?;
+        if !answer.status().is_success() {
+            return Err(format!("the proxy refuses to connect: {}", answer.status()).into());
         }
-        request.push_str("\r\n");
-        io.write_all(request.as_bytes()).await?;
-        // This cannot read past the proxy's response, because the server waits for the client to
-        // send first.
-        let mut answer = Vec::new();
-        while !answer.ends_with(b"\r\n\r\n") {
-            if answer.len() >= ANSWER_MAX || io.read_buf(&mut answer).await? == 0 {
-                return Err(io::Error::other("the proxy's answer to CONNECT has no end"));
-            }
-        }
-        let line = answer.split(|byte| *byte == b'\r').next().unwrap_or_default();
-        let line = String::from_utf8_lossy(line);
-        let mut words = line.splitn(2, ' ');
-        match (words.next(), words.next()) {
-            (Some(version), Some(status))
-                if version.starts_with("HTTP/1.") && status.starts_with('2') =>
-            {
-                Ok(())
-            }
-            _ => Err(io::Error::other(format!("the proxy refuses to connect: {line}"))),
-        }
+        Ok(TokioIo::new(hyper::upgrade::on(answer).await?))
     }
 }
 

@@ -204,7 +204,7 @@ async fn a_proxy_makes_requests_itself_and_connects_for_tls() {
         |endpoint: &str| Keys::new(Client::new(&options, vec![endpoint.parse().unwrap()]).unwrap());
     at("http://far.test:80").get("a").await.unwrap();
     let refused = at("https://far.test:1").get("a").await.unwrap_err().to_string();
-    assert!(refused.contains("the proxy refuses to connect: HTTP/1.1 403 Forbidden"), "{refused}");
+    assert!(refused.contains("the proxy refuses to connect: 403 Forbidden"), "{refused}");
     let asked = proxy.asked();
     assert!(asked[0].starts_with("GET http://far.test:80/v2/keys/a?"), "{}", asked[0]);
     assert!(asked[0].contains("\r\nhost: far.test\r\n"), "{}", asked[0]);

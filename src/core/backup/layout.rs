@@ -28,12 +28,9 @@ pub struct HistoryId(String);
 impl HistoryId {
     pub fn new(now: UnixMs, random: u32) -> Self {
         const YEAR_9999: i64 = 253_370_764_800;
-        let at = time::OffsetDateTime::from_unix_timestamp((now / 1000).clamp(0, YEAR_9999));
+        let at = jiff::Timestamp::from_second((now / 1000).clamp(0, YEAR_9999));
         let at = at.expect("the time is within the range of dates");
-        let (year, month, day) = (at.year(), u8::from(at.month()), at.day());
-        let (hour, minute, second) = at.to_hms();
-        let date = format!("{year:04}{month:02}{day:02}");
-        HistoryId(format!("{date}-{hour:02}{minute:02}{second:02}-{random:08x}"))
+        HistoryId(format!("{}-{random:08x}", at.strftime("%Y%m%d-%H%M%S")))
     }
 }
 

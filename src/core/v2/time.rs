@@ -4,9 +4,6 @@ use std::borrow::Cow;
 use std::fmt;
 use std::num::NonZeroI64;
 
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
-
 const SECOND: i64 = 1_000_000_000;
 /// Go's zero time, which means no expiry in a snapshot.
 pub(super) const NEVER: &str = "0001-01-01T00:00:00Z";
@@ -61,14 +58,8 @@ pub(super) struct ParseTimeError;
 /// RFC 3339 in UTC, to the nanosecond, without trailing zeros.
 impl fmt::Display for Deadline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let moment = OffsetDateTime::from_unix_timestamp_nanos(self.0.get().into())
-            .expect("64 bits of nanoseconds are some 292 years");
-        let (hour, minute, second, nanos) = moment.to_hms_nano();
-        write!(f, "{}T{hour:02}:{minute:02}:{second:02}", moment.date())?;
-        if nanos > 0 {
-            write!(f, ".{}", format!("{nanos:09}").trim_end_matches('0'))?;
-        }
-        f.write_str("Z")
+        let moment = jiff::Timestamp::from_nanosecond(self.0.get().into());
+        write!(f, "{}", moment.expect("64 bits of nanoseconds are some 292 years"))
     }
 }
 
@@ -79,7 +70,7 @@ pub(super) fn expire_time(deadline: Option<Deadline>) -> Cow<'static, str> {
 
 /// Parses a time as nanoseconds since 1970, clamped to the range of an `i64`.
 fn parse(text: &str) -> Option<i64> {
-    let nanos = OffsetDateTime::parse(text, &Rfc3339).ok()?.unix_timestamp_nanos();
+    let nanos = text.parse::<jiff::Timestamp>().ok()?.as_nanosecond();
     Some(nanos.clamp(i64::MIN.into(), i64::MAX.into()) as i64)
 }
 

@@ -144,22 +144,9 @@ impl AddArgs {
     fn duration(&self) -> Result<Duration, Failure> {
         let advice = "--for has to say how long the rule lasts, from 1s to 30d, such as --for 1h";
         let text = self.duration.as_deref().ok_or_else(|| Failure::arguments(advice))?;
-        let lasts =
-            duration(text).filter(|it| (Duration::from_secs(1)..=DURATION_MAX).contains(it));
+        let lasts = quorate_flags::value::with_days(&text.replace(' ', ""))
+            .filter(|it| (Duration::from_secs(1)..=DURATION_MAX).contains(it));
         lasts.ok_or_else(|| Failure::arguments(format!("{advice}, not {text:?}")))
-    }
-}
-
-/// Parses a Go duration, which may additionally start with a number of days.
-fn duration(text: &str) -> Option<Duration> {
-    let text = text.trim().to_ascii_lowercase().replace(' ', "");
-    let go = |text: &str| quorate_flags::duration::parse(text).ok()?.to_std();
-    match text.split_once('d') {
-        None => go(&text),
-        Some((days, rest)) => {
-            let rest = if rest.is_empty() { Duration::ZERO } else { go(rest)? };
-            Some(go(&format!("{days}h"))? * 24 + rest)
-        }
     }
 }
 
@@ -211,16 +198,6 @@ pub async fn run(args: AddArgs, globals: &Globals) -> Result<(), Failure> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn a_duration_may_have_days() {
-        for (text, hours) in [("90m", 1.5), ("7d", 168.0), ("1d 12H", 36.0), ("0.5d", 12.0)] {
-            assert_eq!(duration(text), Some(Duration::from_secs_f64(hours * 3600.0)), "{text}");
-        }
-        for text in ["", "1", "-1h", "d", "1day", "1w"] {
-            assert_eq!(duration(text), None, "{text}");
-        }
-    }
 
     #[test]
     fn a_derived_name_tells_rules_apart_but_not_amounts() {

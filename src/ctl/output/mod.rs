@@ -11,8 +11,10 @@ use std::sync::LazyLock;
 
 pub use json::{Members, Object, base64, list, string};
 pub use messages::Acknowledgement;
-pub use page::{Page, is_printable, name, quoted};
-pub use table::{Table, drawn};
+pub use page::{Page, name};
+pub use quorate_flags::quote::{is_printable, quoted};
+pub use quorate_flags::table::drawn;
+pub use table::Table;
 
 use crate::failure::{Exit, Failure};
 

@@ -1,11 +1,10 @@
 //! The output buffer, with helpers for the `simple` and `fields` formats.
 
-use std::fmt::{Display, Write as _};
+use std::fmt::Display;
 use std::io::Write as _;
 
-use icu_properties::CodePointMapData;
-use icu_properties::props::{GeneralCategory, GeneralCategoryGroup};
 use prost::DecodeError;
+use quorate_flags::quote::{is_printable, quoted};
 use quorate_proto::etcdserverpb::ResponseHeader;
 use quorate_proto::{KeyValue, KeyValueBytes};
 
@@ -151,48 +150,6 @@ pub fn name(name: &str) -> String {
     if name.chars().all(is_printable) { name.to_owned() } else { quoted(name.as_bytes()) }
 }
 
-/// Quotes `bytes` as Go quotes a string.
-pub fn quoted(bytes: &[u8]) -> String {
-    let mut text = String::from("\"");
-    for chunk in bytes.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            let escape = match letter {
-                '"' | '\\' => Some(letter),
-                '\u{7}' => Some('a'),
-                '\u{8}' => Some('b'),
-                '\u{c}' => Some('f'),
-                '\n' => Some('n'),
-                '\r' => Some('r'),
-                '\t' => Some('t'),
-                '\u{b}' => Some('v'),
-                _ => None,
-            };
-            let code = u32::from(letter);
-            let written = match escape {
-                Some(escape) => write!(text, "\\{escape}"),
-                None if is_printable(letter) => write!(text, "{letter}"),
-                None if code < 0x20 || code == 0x7f => write!(text, "\\x{code:02x}"),
-                None if code < 0x10000 => write!(text, "\\u{code:04x}"),
-                None => write!(text, "\\U{code:08x}"),
-            };
-            written.expect("a String grows");
-        }
-        for byte in chunk.invalid() {
-            write!(text, "\\x{byte:02x}").expect("a String grows");
-        }
-    }
-    text.push('"');
-    text
-}
-
-/// Whether Go considers `letter` printable: letters, marks, numbers, punctuation, symbols and the
-/// space.
-pub fn is_printable(letter: char) -> bool {
-    const HIDDEN: GeneralCategoryGroup =
-        GeneralCategoryGroup::Other.union(GeneralCategoryGroup::Separator);
-    letter == ' ' || !HIDDEN.contains(CodePointMapData::<GeneralCategory>::new().get(letter))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -201,20 +158,6 @@ mod tests {
     fn only_a_name_that_is_not_plain_text_is_quoted() {
         assert_eq!(name(r#"CORP\jörg "j""#), r#"CORP\jörg "j""#);
         assert_eq!(name("a\nroot\u{1b}[2J"), r#""a\nroot\x1b[2J""#);
-    }
-
-    #[test]
-    fn bytes_are_quoted_as_go_does() {
-        // etcdctl 3.7.1 prints these texts for these values.
-        for (bytes, wanted) in [
-            (&b"plain 'text'"[..], r#""plain 'text'""#),
-            (b"\xff\x01\"\\", r#""\xff\x01\"\\""#),
-            ("é\u{2028}\u{a0}\u{301}".as_bytes(), "\"é\\u2028\\u00a0\u{301}\""),
-            (b"\x07\x08\x0c\n\r\t\x0b\x7f\x1b\0", r#""\a\b\f\n\r\t\v\x7f\x1b\x00""#),
-            ("\u{10ffff}\u{1f600}\u{85}".as_bytes(), "\"\\U0010ffff\u{1f600}\\u0085\""),
-        ] {
-            assert_eq!(quoted(bytes), wanted);
-        }
     }
 
     #[test]

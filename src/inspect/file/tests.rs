@@ -38,7 +38,9 @@ fn a_file_is_read_alike_however_it_was_saved() {
     for text in ends.into_iter().chain([format!("\u{feff}{EXPORT}"), EXPORT.replace(',', ",\n ")]) {
         assert_eq!(plain(&text).unwrap(), wanted, "{text}");
         for unit in [u16::to_le_bytes, u16::to_be_bytes] {
-            assert_eq!(plain(Vec::from_iter(text.encode_utf16().flat_map(unit))).unwrap(), wanted);
+            let wide = |text: &str| plain(Vec::from_iter(text.encode_utf16().flat_map(unit)));
+            assert_eq!(wide(&format!("\u{feff}{text}")).unwrap(), wanted);
+            assert!(wide(EXPORT).unwrap_err().contains("UTF-16 without a byte-order mark"));
         }
     }
     assert_eq!(plain(ETCDCTL).unwrap(), [pair(b"/a/1", b"", 0), pair(b"/b", b"x", 9)]);
@@ -98,7 +100,8 @@ fn values_of_a_map_stay_the_text_that_was_typed() {
         let ends = ["\n", "\r\n", "\r"].map(|end| file.replace('\n', end));
         for text in ends.into_iter().chain([format!("\u{feff}{file}")]) {
             assert_eq!(plain(&text).unwrap(), wanted, "{text}");
-            let wide = Vec::from_iter(text.encode_utf16().flat_map(u16::to_le_bytes));
+            let wide = format!("\u{feff}{}", text.trim_start_matches('\u{feff}'));
+            let wide = Vec::from_iter(wide.encode_utf16().flat_map(u16::to_le_bytes));
             assert_eq!(plain(wide).unwrap(), wanted, "{text}");
         }
     }

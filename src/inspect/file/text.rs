@@ -3,8 +3,9 @@
 use std::cell::Cell;
 use std::fmt;
 use std::io::{self, BufReader, Chain, Cursor, Read};
-use std::iter::{self, Peekable};
+use std::iter::Peekable;
 
+use encoding_rs_rw::{DecodingReader, MalformedError};
 use serde_json::de::IoRead;
 
 use super::item::{NOT_UTF8, message};
@@ -29,45 +30,27 @@ fn invalid(why: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, why)
 }
 
-/// Converts UTF-16, which is what `>` writes in Windows PowerShell.
-fn from_utf16<'a>(mut bytes: Source<'a>, unit: fn([u8; 2]) -> u16) -> Source<'a> {
-    let damaged = || invalid("the file is not valid UTF-16: save it as UTF-8");
-    let mut next_letter = move || -> io::Result<Option<char>> {
-        let mut next_unit = || match (bytes.next().transpose()?, bytes.next().transpose()?) {
-            (Some(first), Some(second)) => Ok(Some(unit([first, second]))),
-            (Some(_), None) => Err(damaged()),
-            (None, _) => Ok(None),
-        };
-        let Some(first) = next_unit()? else { return Ok(None) };
-        let second = if char::from_u32(first.into()).is_none() { next_unit()? } else { None };
-        char::decode_utf16(iter::once(first).chain(second))
-            .next()
-            .transpose()
-            .map_err(|_| damaged())
-    };
-    Box::new(iter::from_fn(move || next_letter().transpose()).flat_map(|letter| match letter {
-        Ok(letter) => letter.encode_utf8(&mut [0; 4]).bytes().map(Ok).collect(),
-        Err(error) => vec![Err(error)],
-    }))
-}
-
 impl<'a> Text<'a> {
     pub fn new(mut input: impl Read + 'a, line: &'a Cell<u64>) -> io::Result<Self> {
         let mut head = Vec::new();
         input.by_ref().take(4).read_to_end(&mut head)?;
-        let bytes: Source =
-            Box::new(BufReader::new(Cursor::new(head.clone()).chain(input)).bytes());
-        let mut bytes = match head[..] {
+        match head[..] {
             [0x1f, 0x8b, ..] | [0x28, 0xb5, 0x2f, 0xfd] | [b'P', b'K', 3, 4] => {
                 return Err(invalid("the file is compressed: unpack it first"));
             }
-            [_, _, 0, 0] | [0, 0, ..] => {
-                return Err(invalid("the file is binary or UTF-32, and has to be text in UTF-8"));
+            [0, ..] | [_, 0, ..] | [_, _, 0, 0] => {
+                let what = "the file is binary, UTF-32, or UTF-16 without a byte-order mark";
+                return Err(invalid(&format!("{what}: save it as UTF-8")));
             }
-            [0xff, 0xfe, ..] | [_, 0, ..] => from_utf16(bytes, u16::from_le_bytes),
-            [0xfe, 0xff, ..] | [0, ..] => from_utf16(bytes, u16::from_be_bytes),
-            _ => bytes,
-        };
+            _ => {}
+        }
+        let input = BufReader::new(Cursor::new(head).chain(input));
+        let text = DecodingReader::new(input, encoding_rs::UTF_8.new_decoder());
+        let mut bytes = BufReader::new(text).bytes().map(|byte| {
+            byte.map_err(|it| {
+                MalformedError::wrapped_in(&it).map(|_| invalid(NOT_UTF8)).unwrap_or(it)
+            })
+        });
         // An error is deferred until the reader reaches it, so that it gets the right line number.
         let (mut head, mut failure) = (Vec::new(), None);
         for byte in bytes.by_ref().take(HEAD_BYTES) {
@@ -99,10 +82,7 @@ impl<'a> Text<'a> {
         let Some(first) = self.next_byte()? else { return Ok(None) };
         let (mut bytes, len) = ([first, 0, 0, 0], first.leading_ones().clamp(1, 4) as usize);
         for byte in &mut bytes[1..len] {
-            // Only continuation bytes are consumed, so that a newline after an invalid byte does
-            // not advance the line number.
-            let next = self.bytes.next_if(|it| it.as_ref().is_ok_and(|it| it.leading_ones() == 1));
-            *byte = next.transpose()?.unwrap_or(0);
+            *byte = self.bytes.next().transpose()?.unwrap_or(0);
         }
         let text = str::from_utf8(&bytes[..len]).map_err(|_| invalid(NOT_UTF8))?;
         Ok(text.chars().next())
@@ -131,14 +111,14 @@ impl<'a> Text<'a> {
     }
 
     fn next_byte(&mut self) -> io::Result<Option<u8>> {
-        let byte = self.bytes.next().transpose()?;
-        if let Some(byte) = byte {
-            if self.last == b'\n' || self.last == b'\r' && byte != b'\n' {
-                self.line.set(self.line.get() + 1);
-            }
-            self.last = byte;
+        let Some(byte) = self.bytes.next() else { return Ok(None) };
+        // Malformed text has a line too.
+        let seen = *byte.as_ref().unwrap_or(&b'?');
+        if self.last == b'\n' || self.last == b'\r' && seen != b'\n' {
+            self.line.set(self.line.get() + 1);
         }
-        Ok(byte)
+        self.last = seen;
+        byte.map(Some)
     }
 
     /// Returns the next byte that is neither whitespace nor part of a byte-order mark. Concatenated

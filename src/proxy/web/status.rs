@@ -1,6 +1,7 @@
 //! gRPC error statuses.
 
 use http::{HeaderMap, HeaderName, HeaderValue, Response, header};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use quorate_client::{CallError, ClientError, ServerError};
 
 use super::body::Body;
@@ -94,12 +95,6 @@ impl From<&ClientError> for Status {
 
 /// Encodes a status message, in which gRPC percent-encodes everything but printable ASCII.
 fn percent_encoded(text: &str) -> String {
-    let mut encoded = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b' '..=b'~' if byte != b'%' => encoded.push(char::from(byte)),
-            _ => encoded.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    encoded
+    const ENCODED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ENCODED).to_string()
 }

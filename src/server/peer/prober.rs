@@ -11,13 +11,12 @@ use axum::body::Body;
 use bytes::Bytes;
 use http::{Request, header};
 use http_body_util::{BodyExt, Limited};
+use jiff::Timestamp;
 use quorate_config::Url;
 use quorate_config::duration::GoDuration;
 use quorate_core::types::MemberId;
 use quorate_telemetry::metrics::PeerMetrics;
 use serde::Deserialize;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 
 use super::client;
 use super::context::PeerContext;
@@ -188,17 +187,16 @@ impl Prober {
         if !answer.ok {
             return Err("the peer says that it is not well".to_string());
         }
-        let ahead = parse_time(&answer.now)? - OffsetDateTime::now_utc();
+        let ahead = parse_time(&answer.now)?.duration_since(Timestamp::now());
         // The peer read its clock half a round trip ago.
-        let drift = ahead.as_seconds_f64() + round_trip.as_secs_f64() / 2.0;
+        let drift = ahead.as_secs_f64() + round_trip.as_secs_f64() / 2.0;
         Ok((connection, round_trip, drift))
     }
 }
 
 /// Parses the RFC 3339 timestamp in a probe response.
-fn parse_time(text: &str) -> Result<OffsetDateTime, String> {
-    OffsetDateTime::parse(text, &Rfc3339)
-        .map_err(|error| format!("its time {text:?} is not as in RFC 3339: {error}"))
+fn parse_time(text: &str) -> Result<Timestamp, String> {
+    text.parse().map_err(|error| format!("its time {text:?} is not as in RFC 3339: {error}"))
 }
 
 #[cfg(test)]
@@ -212,7 +210,7 @@ mod tests {
         let at = Duration::from_millis(1_717_200_000_250);
         let go = "2024-06-01T02:00:00.25+02:00";
         for text in [go, &quorate_telemetry::logging::rfc3339_nanos(UNIX_EPOCH + at)] {
-            assert_eq!(parse_time(text), Ok(OffsetDateTime::UNIX_EPOCH + at), "{text}");
+            assert_eq!(parse_time(text), Ok(Timestamp::UNIX_EPOCH + at), "{text}");
         }
         for bad in ["", "now", "2024-06-01", "2024-13-01T00:00:00Z", "2024-06-01T00:00:00"] {
             let error = parse_time(bad).expect_err(bad);

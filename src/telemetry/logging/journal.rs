@@ -6,8 +6,8 @@ use std::os::fd::AsFd;
 use std::os::unix::net::UnixDatagram;
 use std::path::{Path, PathBuf};
 
+use super::LogLevel;
 use super::{Line, Sink};
-use quorate_config::LogLevel;
 
 /// The socket on which the journal receives entries.
 pub(super) const SOCKET: &str = "/run/systemd/journal/socket";

@@ -7,7 +7,7 @@ use tracing::field::{Field, Visit};
 
 use super::error_chain::with_causes;
 use super::timestamp::Stamp;
-use quorate_config::{LogFormat, LogLevel};
+use super::{LogFormat, LogLevel};
 
 /// The metadata at the start of a log line.
 pub(super) struct Head<'a> {

@@ -22,7 +22,7 @@ use super::line::{Buffers, Head};
 use super::relay::{self, Relay};
 use super::sample::Sampler;
 use super::{FATAL, Line, Logging, PANIC, Sink};
-use quorate_config::{LogFormat, LogLevel};
+use super::{LogFormat, LogLevel};
 
 /// The prefix of a named logger's target.
 const NAMED: &str = "logger/";

@@ -21,6 +21,7 @@ pub mod rate_limit;
 mod relay;
 mod rotate;
 mod sample;
+mod settings;
 mod sink;
 pub mod terminal;
 mod timestamp;
@@ -32,7 +33,6 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
 
 use journal::SOCKET as JOURNAL_SOCKET;
-use quorate_config::{Log, LogLevel, LogOutput};
 
 pub use error_chain::with_causes;
 pub use line::{List, list};
@@ -41,6 +41,7 @@ pub use logger::Logger;
 pub use relay::never_block_here;
 #[doc(hidden)]
 pub use rotate::RotatingFile;
+pub use settings::{Log, LogFormat, LogLevel, LogOutput, Rotation};
 pub use sink::{Line, Sink};
 pub use timestamp::rfc3339_nanos;
 

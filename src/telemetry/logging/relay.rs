@@ -10,8 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::mpsc::{self, RecvTimeoutError, Sender, SyncSender};
 use std::time::Duration;
 
-use quorate_config::LogLevel;
-
+use super::LogLevel;
 use super::sink::Line;
 
 /// How long a thread waits for its line, well below a heartbeat interval. After a timeout, no

@@ -12,9 +12,9 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use engine_shared::replace::{follow_links, own_like};
 use parking_lot::Mutex;
 
+use super::Rotation;
 use super::timestamp::{file_stamp, is_file_stamp};
 use super::{Line, Sink};
-use quorate_config::Rotation;
 
 /// The current log file, and the retention rules for rotated files.
 pub struct RotatingFile {
@@ -266,7 +266,7 @@ fn compress(old: &Path, compressed: &Path) -> io::Result<()> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use quorate_config::LogLevel;
+    use crate::logging::LogLevel;
 
     #[test]
     fn a_moved_file_is_synced_before_it_is_closed() {

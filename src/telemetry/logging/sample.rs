@@ -3,7 +3,7 @@
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use quorate_config::LogLevel;
+use super::LogLevel;
 
 /// In each second, this many lines of a level with the same message are written...
 const FIRST: u64 = 100;

@@ -9,7 +9,7 @@ use super::LogError;
 use super::journal::{self, Journal};
 use super::rotate::RotatingFile;
 use super::terminal::Terminal;
-use quorate_config::{Log, LogLevel, LogOutput};
+use super::{Log, LogLevel, LogOutput};
 
 /// An output for log lines.
 pub trait Sink: Send + Sync {

@@ -9,8 +9,8 @@ use std::io;
 use serde::de::{Deserialize, Deserializer, MapAccess, Visitor};
 use serde_json::Value;
 
+use super::LogLevel;
 use super::{Line, Sink};
-use quorate_config::LogLevel;
 
 /// The ANSI escape codes for dim text and for resetting the style.
 const DIM: &str = "\x1b[2m";

@@ -23,7 +23,7 @@ use metrics::{
 };
 use parking_lot::RwLock;
 
-use quorate_config::number::write_number;
+use quorate_flags::number::write_number;
 
 /// The maximum number of series in a family. Some label values come from outside, such as a peer's
 /// address, so unbounded growth would be a memory leak. Samples for further series are dropped.

@@ -3,10 +3,10 @@
 
 use jiff::Timestamp;
 use quorate_flags::amount::counted;
+use quorate_flags::quote::quoted;
 use quorate_inspect::span::prefix_end;
 
 use super::entry::{Entry, KeyOp};
-use crate::quote::{Escapes, quoted};
 
 /// The maximum number of operations shown per line.
 const KEYS_MAX: usize = 10;
@@ -18,7 +18,7 @@ pub fn time(time: Timestamp) -> String {
 /// Returns `text`, quoted unless it is a plain word.
 pub fn word(text: &str) -> String {
     let is_plain = text.bytes().all(|byte| byte.is_ascii_graphic() && !b"\"\\=".contains(&byte));
-    if is_plain { text.to_owned() } else { quoted(text.as_bytes(), Escapes::Go) }
+    if is_plain { text.to_owned() } else { quoted(text.as_bytes()) }
 }
 
 /// Formats a line for the request, and an indented line for each of `keys`.
@@ -51,12 +51,12 @@ pub fn row(entry: &Entry, keys: &[&KeyOp], doubt: Option<&str>) -> String {
 }
 
 fn operation(op: &KeyOp) -> String {
-    let key = quoted(op.key(), Escapes::Go) + if op.is_cut() { "..." } else { "" };
+    let key = quoted(op.key()) + if op.is_cut() { "..." } else { "" };
     let keys = match op.range_end() {
         [] => key,
         [0] => format!("from {key} on"),
         end if prefix_end(op.key()).as_deref() == Some(end) => format!("prefix {key}"),
-        end => format!("from {key} up to {}", quoted(end, Escapes::Go)),
+        end => format!("from {key} up to {}", quoted(end)),
     };
     let deleted = op.deleted.filter(|&count| count != 1 || !op.range_end().is_empty());
     let count = deleted.map(|count| format!(" ({})", counted(count, "key")));

@@ -12,6 +12,7 @@ use quorate_backup::read::{Backup, BackupArgs, MomentArgs, Past};
 use quorate_backup::time::Shown;
 use quorate_core::backup::UnixMs;
 use quorate_core::backup::choice::Moment;
+use quorate_flags::quote::quoted;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_storage::offline::job::Job;
 use serde_json::{Value, json};
@@ -19,7 +20,6 @@ use serde_json::{Value, json};
 use crate::error::UtlError;
 use crate::output::tell;
 use crate::progress::TerminalProgress;
-use crate::quote::{Escapes, quoted};
 
 #[derive(Args, Debug)]
 pub struct Selection {
@@ -98,7 +98,7 @@ fn shown(bytes: &[u8]) -> String {
         text.chars().all(is_printed) && !text.starts_with('"')
     };
     let plain = std::str::from_utf8(bytes).ok().filter(is_plain);
-    plain.map_or_else(|| quoted(bytes, Escapes::Go), str::to_owned)
+    plain.map_or_else(|| quoted(bytes), str::to_owned)
 }
 
 /// Replays the backup to `moment`. Returns the state and a description of the point reached.

@@ -5,7 +5,7 @@ use quorate_backup::time::{self, Shown};
 use quorate_core::backup::Cause;
 use quorate_core::backup::choice::Span;
 use quorate_core::backup::records::Closer;
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_flags::shell;
 use quorate_storage::offline::job::Job;
 use serde_json::{Value, json};
@@ -47,7 +47,7 @@ pub fn run(args: &BackupArgs, json: bool, job: &Job<'_>) -> Result<(), UtlError>
         ));
     }
     let rows: Vec<_> = summaries.iter().map(|(listed, it)| row(listed, it)).collect();
-    let mut text = quorate_ctl::table(&HEADING, &rows);
+    let mut text = quorate_flags::table::drawn(&HEADING, &rows);
     for (before, after) in gaps {
         let end = after.first.map_or("the next snapshot".to_owned(), |it| Shown(it).to_string());
         text += &format!("gap: nothing can be restored between {} and {end}\n", Shown(before.last));

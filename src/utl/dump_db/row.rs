@@ -1,13 +1,13 @@
 //! Formats rows as `etcd-dump-db` does.
 
 use prost::Message;
+use quorate_flags::quote::{Escapes, quoted, quoted_with};
 use quorate_proto::{authpb, leasepb, mvccpb};
 
-use crate::quote::{Escapes, quoted};
 use quorate_core::mvcc::encoding::parse_revision_key;
 
 fn go(bytes: &[u8]) -> String {
-    quoted(bytes, Escapes::Go)
+    quoted(bytes)
 }
 
 /// Formats a row as its raw key and value.
@@ -78,7 +78,7 @@ fn role(value: &[u8]) -> Option<String> {
         }
         for (name, bytes) in [("key", &permission.key), ("range_end", &permission.range_end)] {
             if !bytes.is_empty() {
-                fields.push(format!("{name}:{}", quoted(bytes, Escapes::Message)));
+                fields.push(format!("{name}:{}", quoted_with(bytes, Escapes::Message)));
             }
         }
         fields.join(" ")

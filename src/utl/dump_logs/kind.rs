@@ -1,9 +1,9 @@
 //! The kind of a log entry, and the filter by kind.
 
+use quorate_flags::quote::quoted;
 use quorate_proto::raftpb;
 use serde_json::{Value, json};
 
-use crate::quote::{Escapes, quoted};
 use quorate_core::command::V2Request;
 use quorate_core::raft::confchange;
 
@@ -83,10 +83,10 @@ impl Content {
         match self {
             Content::Request(request) => request.text(),
             Content::V2(request) => {
-                let path = quoted(&request.path, Escapes::Go);
+                let path = quoted(&request.path);
                 let mut text = format!("method={} path={path}", request.method);
                 if !request.value.is_empty() {
-                    text.push_str(&format!(" val={}", quoted(&request.value, Escapes::Go)));
+                    text.push_str(&format!(" val={}", quoted(&request.value)));
                 }
                 text
             }

@@ -7,9 +7,8 @@ use prost::Message;
 use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorSet};
+use quorate_flags::quote::{Escapes, quoted_with};
 use serde_json::{Map, Value};
-
-use crate::quote::{Escapes, quoted};
 
 /// Replaces passwords and tokens, because people paste this output into bug reports.
 const REMOVED: &str = "<value removed>";
@@ -175,8 +174,10 @@ impl Shown {
         let fields = self.0.iter().map(|Named { name, field, .. }| match field {
             Field::Word(Value::String(word)) => format!("{name}:{word}"),
             Field::Word(value) => format!("{name}:{value}"),
-            Field::Bytes(bytes) => format!("{name}:{}", quoted(bytes, Escapes::Message)),
-            Field::Text(text) => format!("{name}:{}", quoted(text.as_bytes(), Escapes::Message)),
+            Field::Bytes(bytes) => format!("{name}:{}", quoted_with(bytes, Escapes::Message)),
+            Field::Text(text) => {
+                format!("{name}:{}", quoted_with(text.as_bytes(), Escapes::Message))
+            }
             Field::Message(message) => format!("{name}:{{{}}}", message.text()),
         });
         fields.collect::<Vec<_>>().join(" ")

@@ -3,11 +3,11 @@
 use std::path::Path;
 
 use prost::Message;
+use quorate_flags::quote::{Escapes, quoted_with};
 use quorate_proto::{raftpb, walpb};
 
 use crate::error::UtlError;
 use crate::output::print;
-use crate::quote::{Escapes, quoted};
 use quorate_core::wal::RecordKind;
 use quorate_storage::disk::OsDisk;
 use quorate_storage::wal::{Record, dump};
@@ -35,7 +35,7 @@ fn line(record: &Record<'_>, from: u64) -> Option<String> {
             };
             let data = match data.is_empty() {
                 true => String::new(),
-                false => format!(" Data:{} ", quoted(&data, Escapes::Octal)),
+                false => format!(" Data:{} ", quoted_with(&data, Escapes::Octal)),
             };
             format!("Entry: Term:{term} Index:{index}{kind}{data}\n")
         }

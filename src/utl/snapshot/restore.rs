@@ -11,7 +11,7 @@ use quorate_config::{Config, Url};
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::repair::bump::ADVISED_AMOUNT;
 use quorate_core::types::MemberId;
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_flags::shell::word;
 use quorate_server::bootstrap::resolve;
 use quorate_storage::initial_log::{founders, own};

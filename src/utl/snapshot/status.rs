@@ -7,7 +7,7 @@ use engine_api::Table;
 use quorate_core::cluster::membership::Version;
 use quorate_core::cluster::storage_version::STORAGE_VERSION;
 use quorate_core::mvcc::encoding::{parse_revision_key, peek};
-use quorate_ctl::size;
+use quorate_flags::number::size;
 use quorate_storage::offline::backend::Database;
 use quorate_storage::offline::job::Job;
 use rustc_hash::FxBuildHasher;

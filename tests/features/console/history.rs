@@ -127,9 +127,7 @@ async fn a_backup_brings_back_what_a_compaction_has_removed() {
     assert_eq!([&backup(&cluster)["enabled"], &backup(&cluster)["shipping"]], [true; 2]);
 
     // A moment has whole milliseconds.
-    let now = time::OffsetDateTime::now_utc();
-    let (hour, minute, second, milli) = now.to_hms_milli();
-    let moment = format!("{}T{hour:02}:{minute:02}:{second:02}.{milli:03}Z", now.date());
+    let moment = format!("{:.3}", jiff::Timestamp::now());
     tokio::time::sleep(std::time::Duration::from_millis(2)).await;
     page.ok("delete", json!({ "key": b64("p/a"), "modRevision": written })).await;
     let revision = page.create("other", "").await;

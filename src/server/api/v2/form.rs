@@ -1,7 +1,6 @@
 //! Parses queries and forms like Go's `net/http`, with the same errors.
 
 use std::borrow::Cow;
-use std::fmt::Write as _;
 
 use memchr::{memchr, memchr2};
 use smallvec::SmallVec;
@@ -87,7 +86,10 @@ pub fn unescape(text: &[u8], plus: bool) -> Result<Cow<'_, [u8]>, String> {
                 let digit = |at: usize| tail.get(at).and_then(|byte| (*byte as char).to_digit(16));
                 let (Some(high), Some(low)) = (digit(0), digit(1)) else {
                     let code = [&b"%"[..], &tail[..tail.len().min(2)]].concat();
-                    return Err(format!("invalid URL escape {}", quoted(&code)));
+                    return Err(format!(
+                        "invalid URL escape {}",
+                        quorate_flags::quote::quoted(&code)
+                    ));
                 };
                 out.push((high * 16 + low) as u8);
                 rest = &tail[2..];
@@ -96,27 +98,6 @@ pub fn unescape(text: &[u8], plus: bool) -> Result<Cow<'_, [u8]>, String> {
         }
     }
     Ok(out.into())
-}
-
-/// Quotes `text` like Go's `%q`.
-fn quoted(text: &[u8]) -> String {
-    let mut out = String::from('"');
-    for chunk in text.utf8_chunks() {
-        for letter in chunk.valid().chars() {
-            match letter {
-                '"' | '\\' => out.extend(['\\', letter]),
-                letter if letter.is_control() => {
-                    write!(out, "\\x{:02x}", letter as u32).expect("a String takes everything");
-                }
-                letter => out.push(letter),
-            }
-        }
-        for byte in chunk.invalid() {
-            write!(out, "\\x{byte:02x}").expect("a String takes everything");
-        }
-    }
-    out.push('"');
-    out
 }
 
 #[cfg(test)]

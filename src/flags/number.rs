@@ -1,4 +1,4 @@
-//! Formats floating-point numbers as Go does: `0.5`, `1e+06`.
+//! Formats numbers and sizes as Go's tools do: `0.5`, `1e+06`, `20 kB`.
 
 use std::fmt::Write;
 
@@ -21,6 +21,18 @@ pub fn write_number(out: &mut String, value: f64) {
     let exponent: i32 = exponent.parse().expect("an exponent is a number");
     let sign = if exponent < 0 { '-' } else { '+' };
     let _ = write!(out, "{digits}e{sign}{:02}", exponent.abs());
+}
+
+/// Formats a size as etcdctl does: `20 kB`, `2.1 GB`.
+pub fn size(bytes: u64) -> String {
+    const UNITS: [&str; 7] = ["B", "kB", "MB", "GB", "TB", "PB", "EB"];
+    if bytes < 10 {
+        return format!("{bytes} B");
+    }
+    let unit = bytes.ilog(1000) as usize;
+    let tenths = (bytes as f64 / 1000_f64.powi(unit as i32) * 10.0 + 0.5).floor() / 10.0;
+    let decimals = usize::from(tenths < 10.0);
+    format!("{tenths:.decimals$} {}", UNITS[unit])
 }
 
 #[cfg(test)]
