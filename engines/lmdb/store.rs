@@ -465,7 +465,7 @@ fn translate(doing: &str, path: &Path, error: heed::Error) -> EngineError {
             doing,
             path,
             io::Error::new(
-                io::ErrorKind::StorageFull,
+                io::ErrorKind::FileTooLarge,
                 format!(
                     "the file fills its map: raise the option {MAP_BYTES}, or restart with more \
                      address space if that is limited (ulimit -v)"

@@ -296,7 +296,7 @@ fn full_map_is_a_full_disk_and_a_larger_one_opens_it() {
         match &error {
             EngineError::Io { what, source } => {
                 assert!(what.contains(&*dir.path().to_string_lossy()), "{what}");
-                assert_eq!(source.kind(), ErrorKind::StorageFull, "{source}");
+                assert_eq!(source.kind(), ErrorKind::FileTooLarge, "{source}");
                 assert!(source.to_string().contains(MAP_BYTES), "{source}");
             }
             other => panic!("{other}"),

@@ -1,7 +1,5 @@
 //! Asks an engine what its defragmentation would take and return.
 
-use std::io::ErrorKind;
-
 use engine_api::{Compression, Engine, EngineError};
 use quorate_core::copy_size::Defrag;
 
@@ -11,8 +9,7 @@ pub const NOT_ERASED: &str = "the files were shrunk in place, but deleted values
 
 /// Whether a copy has failed because the disk has no room for it.
 pub fn lacks_room(error: &EngineError) -> bool {
-    let is_full = |kind| matches!(kind, ErrorKind::StorageFull | ErrorKind::QuotaExceeded);
-    matches!(error, EngineError::Io { source, .. } if is_full(source.kind()))
+    crate::is_no_space(error)
 }
 
 /// `size` is the last known [`Engine::size`].

@@ -4,6 +4,7 @@
 //!
 //! [`offline`] checks, restores and converts the directory of a stopped member.
 
+use std::error::Error;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -61,15 +62,18 @@ impl FileError {
 
     /// Whether the disk is full.
     pub fn is_full(&self) -> bool {
-        matches!(self.source.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
+        is_no_space(self)
     }
 }
 
-/// Like [`FileError::is_full`], for an error that is given as its text with all causes. Engines and
-/// their libraries wrap the system's errors in many ways, but all keep the text.
-pub fn is_no_space(error: &str) -> bool {
-    use nix::errno::Errno::{EDQUOT, ENOSPC};
-    [ENOSPC, EDQUOT].into_iter().any(|errno| error.contains(&io::Error::from(errno).to_string()))
+/// Whether a full disk or an exhausted quota is among the causes of `error`.
+pub fn is_no_space(error: &(dyn Error + 'static)) -> bool {
+    use io::ErrorKind::{QuotaExceeded, StorageFull};
+    std::iter::successors(Some(error), |&error| error.source()).any(|cause| {
+        let shared = cause.downcast_ref::<Arc<io::Error>>().map(|it| &**it);
+        let system = shared.or(cause.downcast_ref());
+        system.is_some_and(|it| matches!(it.kind(), StorageFull | QuotaExceeded))
+    })
 }
 
 /// Returns the parent directory of `path`. For a bare file name that is `.`, where `Path::parent`
@@ -173,11 +177,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_kind_and_the_text_of_an_error_agree_on_a_full_disk() {
+    fn a_full_disk_is_known_by_the_cause_of_an_error_and_not_by_its_text() {
         use nix::errno::Errno::{EDQUOT, EIO, ENOSPC};
         for (errno, expected) in [(ENOSPC, true), (EDQUOT, true), (EIO, false)] {
-            let error = FileError::at("write", Path::new("db"))(errno.into());
-            assert_eq!((error.is_full(), is_no_space(&error.to_string())), (expected, expected));
+            let path = PathBuf::from(io::Error::from(ENOSPC).to_string());
+            let file = wal::WalError::from(FileError::at("write", &path)(errno.into()));
+            let engine = engine_shared::files::failed("write", &path, errno.into());
+            let errors: [&dyn Error; _] = [&file, &install::InstallError::from(engine)];
+            assert_eq!(errors.map(is_no_space), [expected; 2]);
         }
     }
 

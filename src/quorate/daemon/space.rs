@@ -94,13 +94,12 @@ pub(super) async fn wait_for_room(
     retry: &mut Retry,
     error: StartError,
 ) -> Result<(), StartError> {
-    let text = with_causes(&error);
     let is_restart = wal::has_log(&**disk, &config.member.wal_dir()).unwrap_or(false);
-    if reserve(config).0 == 0 || !is_restart || !is_no_space(&text) {
+    if reserve(config).0 == 0 || !is_restart || !is_no_space(&error) {
         return Err(error);
     }
     tracing::error!(
-        error = text,
+        error = with_causes(&error),
         advice = "remove other files from the disk, or enlarge it: see docs/operations/space.md",
         "the disk is full, and this member waits for space"
     );

@@ -39,7 +39,6 @@ use quorate_core::cluster::membership::Version;
 use quorate_core::mvcc::restore::RestoredStore;
 use quorate_core::v2::ReplayError;
 use quorate_proto::raftpb;
-use quorate_telemetry::logging::with_causes;
 
 pub use self::incoming_snapshot::IncomingSnapshot;
 pub use self::received_engines::{ReceivedEngines, received as received_engine};
@@ -95,7 +94,7 @@ pub enum InstallError {
 impl InstallError {
     /// Whether the disk is full.
     pub fn is_full(&self) -> bool {
-        matches!(self, InstallError::NoRoom { .. }) || is_no_space(&with_causes(self))
+        matches!(self, InstallError::NoRoom { .. }) || is_no_space(self)
     }
 
     /// Whether this member's disk has failed, and not the data that was received.
