@@ -1,6 +1,6 @@
-//! Keeps scattered overwrites from filling a file system that copies on write.
+//! Keeps scattered overwrites from filling a btrfs.
 //!
-//! Such a file system frees an extent only when all of it has been overwritten. Scattered writes
+//! That file system frees an extent only when all of it has been overwritten. Scattered writes
 //! therefore keep both their new blocks and the old ones, and a compaction could fill the disk. So
 //! on a nearly full disk, the file is written again with the bytes that it already has, as one
 //! extent for each chunk. From then on, writing a chunk again frees all of its old blocks. A crash
@@ -46,9 +46,9 @@ pub struct ExtentRewriter {
 }
 
 impl ExtentRewriter {
-    /// Returns `None` unless the file system of `file` copies on write.
+    /// Returns `None` unless `file` lies on btrfs.
     pub fn of(file: &File) -> Option<Self> {
-        measure(file).ok()?.is_copy_on_write.then(Self::default)
+        measure(file).ok()?.is_btrfs.then(Self::default)
     }
 
     /// Records a write. Returns whether it is time for [`Self::end_round`].

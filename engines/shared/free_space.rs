@@ -13,8 +13,9 @@ use rustix::io::Errno;
 const EXT_MAGIC: u64 = 0xef53;
 const OVERLAY_MAGIC: u64 = 0x794c_7630;
 const XFS_MAGIC: u64 = 0x5846_5342;
+const BTRFS_MAGIC: u64 = 0x9123_683e;
 /// The magic numbers of btrfs, ZFS and bcachefs.
-const COPY_ON_WRITE_MAGICS: [u64; 3] = [0x9123_683e, 0x2fc1_2fc1, 0xca45_1a4e];
+const COPY_ON_WRITE_MAGICS: [u64; 3] = [BTRFS_MAGIC, 0x2fc1_2fc1, 0xca45_1a4e];
 /// The directory with all files of a member, and how far below it the files lie that grow large.
 const MEMBER: &str = "member";
 const MEMBER_DEPTH: usize = 3;
@@ -42,6 +43,7 @@ pub struct FileSystem {
     pub free_inodes: Option<u64>,
     /// Whether overwriting a part of a file takes new blocks.
     pub is_copy_on_write: bool,
+    pub is_btrfs: bool,
 }
 
 impl FileSystem {
@@ -103,12 +105,13 @@ impl From<StatFs> for FileSystem {
             true => blocks_for_root(found.f_blocks, found.f_bfree, found.f_bavail),
             false => found.f_bavail,
         };
+        let is_btrfs = kind == BTRFS_MAGIC || (kind == OVERLAY_MAGIC && !may_be_ext);
         FileSystem {
             free_bytes: bytes(free),
             size_bytes: bytes(found.f_blocks),
             free_inodes: (found.f_files > 0).then_some(found.f_ffree),
-            is_copy_on_write: COPY_ON_WRITE_MAGICS.contains(&kind)
-                || (kind == OVERLAY_MAGIC && !may_be_ext),
+            is_copy_on_write: COPY_ON_WRITE_MAGICS.contains(&kind) || is_btrfs,
+            is_btrfs,
         }
     }
 }

@@ -106,7 +106,7 @@ impl Disk for OsDisk {
     }
 
     fn space(&self, path: &Path) -> Option<Space> {
-        let FileSystem { free_bytes, size_bytes, free_inodes, is_copy_on_write } =
+        let FileSystem { free_bytes, size_bytes, free_inodes, is_copy_on_write, .. } =
             FileSystem::of(path).ok()?;
         (size_bytes > 0).then_some(Space {
             free: free_bytes,
