@@ -11,7 +11,7 @@ use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::event::{Event, EventBatch, EventKind, History, HistoryError};
 use quorate_core::mvcc::ValueReader;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision, Uptime};
 use quorate_core::watch::{Hub, HubOptions, Payload, Response, StreamId};
 use quorate_proto::etcdserverpb::watch_request::RequestUnion;

@@ -42,7 +42,7 @@ use std::time::Duration;
 
 use engine_built_in::BuiltIn;
 use quorate_core::admission::MemoryPlan;
-use quorate_core::quota::Quota;
+use quorate_core::space::quota::Quota;
 
 pub use error::{ConfigError, Telling};
 pub use gates::{FeatureGates, Gate};

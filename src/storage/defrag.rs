@@ -1,7 +1,7 @@
 //! Asks an engine what its defragmentation would take and return.
 
 use engine_api::{Compression, Engine, EngineError};
-use quorate_core::copy_size::Defrag;
+use quorate_core::space::copy_size::Defrag;
 
 /// The error after a shrink that does not [erase](engine_api::InPlace::erases).
 pub const NOT_ERASED: &str = "the files were shrunk in place, but deleted values may remain in \

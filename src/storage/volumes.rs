@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use engine_built_in::Home;
 use engine_shared::replace::{dir_of, follow_links};
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 
 use crate::FileError;
 use crate::commit_claim::CommitClaim;

@@ -10,7 +10,7 @@ use quorate_core::apply::{ApplyError, Effects, Peers, Reply, StateMachine};
 use quorate_core::cluster::membership::{MemberRecord, Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::mvcc::ValueReader;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::authpb::Permission;
 use quorate_proto::etcdserverpb::request_op::Request as Op;

@@ -20,7 +20,7 @@ use crate::command::{Command, LoggedCommand};
 use crate::etcd_changes::{FIRST_WITH_ALL, Rule};
 use crate::lenient::{escaped, unescaped};
 use crate::mvcc::{ReadError, ValueReader, txn};
-use crate::quota;
+use crate::space::quota;
 use crate::types::{Index, LeaseId, MemberId};
 
 /// How one server checks an entry.

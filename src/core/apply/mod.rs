@@ -34,7 +34,7 @@ use crate::lease::LeaseTable;
 use crate::meta::{CONF_STATE, CONSISTENT_INDEX, TERM, conf_state_json};
 use crate::mvcc::saved_index::{Encoder, Mark};
 use crate::mvcc::{Store, ValueReader};
-use crate::quota::{self, Quota, Sizes};
+use crate::space::quota::{self, Quota, Sizes};
 use crate::types::{Index, MemberId, Term};
 use crate::v2;
 

@@ -11,7 +11,7 @@ use crate::event::Event;
 use crate::lease::LeaseError;
 use crate::mvcc::ReadError;
 use crate::mvcc::compact::ScheduledCompaction;
-use crate::quota::Limit;
+use crate::space::quota::Limit;
 use crate::types::{Index, LeaseId};
 use crate::v2;
 

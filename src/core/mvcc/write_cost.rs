@@ -11,7 +11,7 @@ use super::query::Query;
 use super::{KeyRange, Snapshot};
 use crate::admission::Cost;
 use crate::command::Command;
-use crate::disk_space::tombstone_bytes;
+use crate::space::disk_space::tombstone_bytes;
 
 /// A reply with at most this many rows is not measured in advance. The limit is high enough for
 /// compare-and-swap and lock transactions.

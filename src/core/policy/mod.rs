@@ -1,7 +1,6 @@
 //! Policies that decide when a member commits, syncs, throttles, snapshots, compacts, defragments
 //! and scrubs.
 
-pub mod auto_defrag;
 pub mod autocompact;
 pub mod batch_rule;
 pub mod durability;

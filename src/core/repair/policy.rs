@@ -6,7 +6,7 @@ use std::cmp::Reverse;
 use serde::{Deserialize, Serialize};
 
 use super::DamageKind;
-use crate::copy_size::copy_bytes;
+use crate::space::copy_size::copy_bytes;
 use crate::types::{MemberId, Term};
 
 /// What a healthy peer can offer as a donor.

@@ -12,7 +12,7 @@ use prost::Message;
 use prost::encoding::encoded_len_varint;
 use quorate_proto::etcdserverpb as pb;
 
-use crate::quota;
+use crate::space::quota;
 use crate::validate::{self, CheckError};
 
 /// Why a transaction is refused.

@@ -1,7 +1,7 @@
 //! Checks for alarms and for space in the quota and on disk, and picks the remedy for a full
 //! member.
 
-use quorate_core::copy_size::stream_bytes;
+use quorate_core::space::copy_size::stream_bytes;
 
 use super::Evidence;
 use crate::metrics::{Disk, Volume};

@@ -9,7 +9,7 @@ use quorate_core::cluster::membership::server_version;
 use quorate_core::raft::Node;
 use quorate_core::types::Index;
 use quorate_discovery::DiscoveryError;
-use quorate_server::actors::integrity::{self, Peers};
+use quorate_server::actors::hash_check::{self, Peers};
 use quorate_server::assembly::{self, MemberStorage, RecoveredMember};
 use quorate_server::bootstrap::prior_run::InitialMember;
 use quorate_server::bootstrap::{self, BootstrapError, Plan, discover};
@@ -115,7 +115,7 @@ pub(super) async fn open(process: &mut Process) -> Result<OpenedMember, StartErr
         Arc::new(HashClient { cluster_id: found.cluster_id, dialer: dialer.clone() });
     if plan == Plan::Restart && config.gates.enabled(Gate::InitialCorruptCheck) {
         let timeout = config.raft.request_timeout();
-        let checked = integrity::check_at_start(&shared, &*peers, timeout).await;
+        let checked = hash_check::check_at_start(&shared, &*peers, timeout).await;
         checked.map_err(|text| {
             shared.exit.finding().map_or(StartError::Refused(text), StartError::Damaged)
         })?;

@@ -10,7 +10,7 @@ use quorate_config::Config;
 use quorate_core::repair::Finding;
 use quorate_server::actors::applier::SaveIndex;
 use quorate_server::actors::backup::{BackupShipper, ShipRest};
-use quorate_server::actors::integrity::Peers;
+use quorate_server::actors::hash_check::Peers;
 use quorate_server::actors::raft::{DropWaiters, SaveCommit};
 use quorate_server::actors::wal_writer::{Close, WalWriter};
 use quorate_server::api::listener::ListenerServices;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_config::Config;
-use quorate_core::disk_space::Reserve;
+use quorate_core::space::disk_space::Reserve;
 use quorate_storage::disk::{OsDisk, SharedDisk, space_for};
 use quorate_storage::volumes::{Volume, Volumes};
 use quorate_storage::{is_no_space, wal};

@@ -1,5 +1,5 @@
 //! The disk monitor: measures the free disk space for the space manager, keeps the reserve files,
-//! and shrinks the WAL on a *low* disk (`core/disk_space.rs`).
+//! and shrinks the WAL on a *low* disk (`core/space/disk_space.rs`).
 //!
 //! - in: a timer, which fires more often as free space shrinks; `DropFiles` from the space manager
 //! - out: `SpaceEvent` to the space manager; `SaveSpace` to the WAL writer and the snapshotter;
@@ -12,8 +12,8 @@ use std::time::Duration;
 use actix::prelude::*;
 use engine_api::Engine;
 use quorate_core::command::Command;
-use quorate_core::disk_space::{FreePages, Reserve, Space, Usage, tombstone_bytes};
-use quorate_core::space_account::FilesToRemove;
+use quorate_core::space::disk_space::{FreePages, Reserve, Space, Usage, tombstone_bytes};
+use quorate_core::space::space_account::FilesToRemove;
 use quorate_core::types::Index;
 use quorate_proto::etcdserverpb as pb;
 use quorate_storage::disk::SharedDisk;

@@ -16,7 +16,7 @@ use quorate_core::command::{Command, LoggedCommand};
 use quorate_proto::membershippb::DowngradeInfoSetRequest;
 use tokio::sync::oneshot;
 
-use crate::actors::integrity::Peers;
+use crate::actors::hash_check::Peers;
 use crate::actors::monitor::server_versions;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::actors::request::Proposal;

@@ -27,7 +27,7 @@
 //!             snapshotter ── SaveSnapshot, Release ──► wal      peer, backup ── Flush ──► applier
 //! cluster     member ── ChangeConf, TransferLeader, AwaitApplied, GetStatus ──► raft
 //!             applier ── Members ──► peer ── SetDiverged ──► applier ◄── StateAt ── member
-//!             monitor, downgrade, integrity, compactor, scrubber ── Requests ──► raft
+//!             monitor, downgrade, hash_check, compactor, scrubber ── Requests ──► raft
 //! space       disk monitor, member and all writers ── SpaceEvent ──► space manager
 //!             raft ◄── Requests ── space manager ── DropFiles ──► disk monitor ── Requests ──► raft
 //!             disk monitor ── SaveSpace ──► wal, snapshotter
@@ -74,7 +74,7 @@ pub mod committer;
 pub mod compactor;
 pub mod disk_monitor;
 pub mod downgrade;
-pub mod integrity;
+pub mod hash_check;
 mod invariants;
 pub mod lease;
 pub mod limits;

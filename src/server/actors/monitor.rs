@@ -16,14 +16,14 @@ use futures_util::future::join_all;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::quota::Quota;
+use quorate_core::space::quota::Quota;
 use quorate_core::types::Term;
 use quorate_core::v2;
 use quorate_proto::membershippb::ClusterVersionSetRequest;
 use quorate_telemetry::metrics::{Metrics, OpenFiles, RequestKind};
 use tokio::time::Instant;
 
-use crate::actors::integrity::Peers;
+use crate::actors::hash_check::Peers;
 use crate::actors::raft::{RaftActor, Requests};
 use crate::state::shared::Shared;
 

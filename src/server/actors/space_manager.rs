@@ -1,5 +1,5 @@
 //! The space manager: the only actor that raises and disarms NOSPACE, and the one that writers ask
-//! for disk space. `core/space_account/` makes its decisions.
+//! for disk space. `core/space/space_account/` makes its decisions.
 //!
 //! - in: `SpaceEvent`, from the disk monitor and from all writers (`state/shared/reservations.rs`)
 //! - out: `Requests` to raft; `DropFiles` to the disk monitor
@@ -13,9 +13,9 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use quorate_core::command::Command;
-use quorate_core::disk_space::Usage;
-use quorate_core::quota::{Limit, Sizes};
-use quorate_core::space_account::{
+use quorate_core::space::disk_space::Usage;
+use quorate_core::space::quota::{Limit, Sizes};
+use quorate_core::space::space_account::{
     FilesToRemove, Progress, Settings, SpaceAccount, SpaceDecision, SpaceInputs, Writer,
 };
 use quorate_core::types::{Index, MemberId};

@@ -14,11 +14,11 @@ use quorate_core::cluster::membership::{ChangeContext, MemberRecord, Membership}
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::lease::LessorOptions;
 use quorate_core::policy::autocompact::{AutoCompaction, Retention};
-use quorate_core::quota::Quota;
 use quorate_core::raft::{
     Config, MSG_APP, MSG_HEARTBEAT, MSG_HEARTBEAT_RESP, MSG_SNAP, MSG_TIMEOUT_NOW, Node,
     RestoredState,
 };
+use quorate_core::space::quota::Quota;
 use quorate_core::types::{ClusterId, Index, MemberId, Term};
 use quorate_core::watch::{Hub, HubOptions};
 use quorate_proto::{etcdserverpb as pb, membershippb, raftpb, walpb};
@@ -208,8 +208,8 @@ impl Rig {
             options,
         )
         .start();
-        let settings = quorate_core::space_account::Settings {
-            reserve: quorate_core::disk_space::Reserve(0),
+        let settings = quorate_core::space::space_account::Settings {
+            reserve: quorate_core::space::disk_space::Reserve(0),
             quota: Quota::OFF,
             auto_disarm: false,
             has_engine_files: persistent,

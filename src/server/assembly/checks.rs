@@ -12,7 +12,7 @@ use quorate_storage::disk::OsDisk;
 use quorate_storage::repair::Marks;
 
 use crate::actors::downgrade::{self, DowngradeMonitor};
-use crate::actors::integrity::{self, CorruptionChecker, Peers};
+use crate::actors::hash_check::{self, CorruptionChecker, Peers};
 use crate::actors::monitor::Monitor;
 use crate::member::{Actors, Member};
 use crate::peer::client::Dialer;
@@ -55,14 +55,14 @@ pub fn start_checks(config: &Config, checks: &Checks) {
         let options = downgrade::Options { interval, request_timeout, server: server_version() };
         DowngradeMonitor::new(deps, options).start();
     }
-    let options = integrity::Options {
+    let options = hash_check::Options {
         periodic: interval(config.checks.corrupt_check_time),
         compactions: interval(config.checks.compact_hash_check_time)
             .filter(|_| config.gates.enabled(Gate::CompactHashCheck)),
         request_timeout,
     };
     if options.periodic.is_some() || options.compactions.is_some() {
-        let deps = integrity::Dependencies {
+        let deps = hash_check::Dependencies {
             shared: shared.clone(),
             raft: actors.raft.clone().recipient(),
             peers,

@@ -11,7 +11,7 @@ use quorate_core::command::{Command, LoggedCommand};
 use quorate_proto::membershippb;
 use tokio::time::Instant;
 
-use crate::actors::integrity::Peers;
+use crate::actors::hash_check::Peers;
 use crate::actors::request::RequestError;
 use crate::member::Member;
 

@@ -1,11 +1,11 @@
-//! Defragments automatically when the policy in `core/policy/auto_defrag.rs` finds it due, and no
+//! Defragments automatically when the policy in `core/space/auto_defrag.rs` finds it due, and no
 //! other member is defragmenting.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use engine_api::Reclaim;
-use quorate_core::policy::auto_defrag::{AutoDefrag, Sample, until_turn};
+use quorate_core::space::auto_defrag::{AutoDefrag, Sample, until_turn};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
 use quorate_storage::defrag;

@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use quorate_core::command::Command;
 use quorate_core::mvcc::write_cost::{Tombstones, deletes_range, tombstones, write_cost};
-use quorate_core::quota::{self, Sizes};
-use quorate_core::space_account::{SMALL_DELETE_BYTES, Writer};
+use quorate_core::space::quota::{self, Sizes};
+use quorate_core::space::space_account::{SMALL_DELETE_BYTES, Writer};
 use quorate_core::v2::TEXT_BYTES_MAX;
 use quorate_proto::etcdserverpb as pb;
 use tonic::Status;

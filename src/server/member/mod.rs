@@ -50,16 +50,16 @@ use quorate_core::etcd_changes::Call;
 use quorate_core::header;
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::mvcc::{ReadError, ValueReader};
-use quorate_core::quota::Quota;
 use quorate_core::raft::Status as RaftStatus;
 use quorate_core::raft::failover::Refusals;
+use quorate_core::space::quota::Quota;
 use quorate_core::types::{Index, Term};
 use quorate_storage::volumes::Volumes;
 use quorate_telemetry::metrics::Metrics;
 
 use crate::actors::applier::{Applier, Checkpoint};
 use crate::actors::compactor::{AwaitCompaction, Compactor};
-use crate::actors::integrity::Peers;
+use crate::actors::hash_check::Peers;
 use crate::actors::lease::LeaseManager;
 use crate::actors::monitor;
 use crate::actors::raft::{DropWaiters, GetStatus, RaftActor};

@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use http::{HeaderMap, Request, StatusCode};
 use http_body_util::Full;
 use quorate_core::cluster::membership::MemberRecord;
-use quorate_core::disk_space::{NOTICE_INTERVAL, Notice};
+use quorate_core::space::disk_space::{NOTICE_INTERVAL, Notice};
 use quorate_core::types::MemberId;
 use tokio::time::sleep;
 

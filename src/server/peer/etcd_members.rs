@@ -11,7 +11,7 @@ use quorate_config::Url;
 use quorate_core::cluster::cluster_version;
 use quorate_core::cluster::membership::Version;
 use quorate_core::compare::{Standing, names};
-use quorate_core::integrity::MemberHash;
+use quorate_core::hash_check::MemberHash;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_core::types::MemberId;
 use tokio::time::{Instant, sleep, timeout};

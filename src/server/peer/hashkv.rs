@@ -14,7 +14,7 @@ use http::{HeaderName, HeaderValue, Method, Request, StatusCode, header};
 use http_body_util::{BodyExt, Full, Limited};
 use quorate_config::Url;
 use quorate_core::cluster::membership::{MemberRecord, Version};
-use quorate_core::integrity::{MemberHash, NoHash};
+use quorate_core::hash_check::{MemberHash, NoHash};
 use quorate_core::mvcc::ReadError;
 use quorate_core::mvcc::hash::KvHash;
 use quorate_core::types::{ClusterId, MemberId};
@@ -23,7 +23,7 @@ use serde::{Deserialize, Serialize};
 
 use super::client::{self, Dialer};
 use super::cluster_info;
-use crate::actors::integrity::Peers;
+use crate::actors::hash_check::Peers;
 use crate::api::http::response::{method_not_allowed, text_error};
 use crate::member::Member;
 use crate::runtime::spawn::blocking;

@@ -5,9 +5,9 @@ use std::fs;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
-use quorate_core::copy_size::copy_bytes;
 use quorate_core::repair::policy::{Need, repair_bytes};
 use quorate_core::snap::parse_db_name;
+use quorate_core::space::copy_size::copy_bytes;
 use quorate_storage::repair::{DAMAGED, DamagedDir, ReplaceError};
 use quorate_storage::snap_dir::SnapDir;
 use quorate_storage::{FileError, wal};

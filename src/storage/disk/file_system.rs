@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 
 use nix::sys::stat::{major, minor};
 use nix::sys::statfs::{BTRFS_SUPER_MAGIC, FsType, statfs};
-use quorate_core::disk_space::Space;
 use quorate_core::repair::mounts::{Mount, Mounts};
+use quorate_core::space::disk_space::Space;
 
 use super::{Disk, Location};
 

@@ -4,7 +4,7 @@
 //! synced directory entries survive. Every other 512-byte sector independently has its content from
 //! the last sync or from any later moment. A prefix of the unsynced directory changes survives.
 
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::io;
 use std::path::{Path, PathBuf};

@@ -10,7 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 
 mod direct_io;
 mod file_system;

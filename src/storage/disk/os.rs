@@ -14,7 +14,7 @@ use nix::fcntl::{FallocateFlags, FcntlArg, fallocate, fcntl};
 use nix::libc;
 use nix::unistd::{Whence, lseek};
 use parking_lot::Mutex;
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 use rustix::fs::{AtFlags, CWD, StatxFlags, statx};
 
 use super::direct_io::DirectIo;

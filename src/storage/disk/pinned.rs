@@ -11,7 +11,7 @@ use std::sync::{Arc, OnceLock};
 
 use parking_lot::Mutex;
 
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 
 use super::file_system::nearest;
 use super::{Disk, DiskFile, Location, OpenMode, SharedDisk};

@@ -9,9 +9,9 @@ use engine_built_in::BuiltIn;
 use engine_powerloss::{Metadata, Rng, mark, trace};
 use prost::Message as _;
 use quorate_core::bbolt::{ExportTarget, write_tables, write_tables_head_last};
-use quorate_core::disk_space::Space;
 use quorate_core::mvcc::Store;
 use quorate_core::mvcc::encoding::revision_key;
+use quorate_core::space::disk_space::Space;
 use quorate_core::types::Revision;
 use quorate_proto::mvccpb::KeyValue;
 

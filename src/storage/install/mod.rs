@@ -172,7 +172,7 @@ impl Installer {
     /// Estimates the disk space for a stream of `live` bytes, which take `stored` bytes in the
     /// sender's engine if that compresses.
     pub fn stream_bytes(&self, live: u64, stored: Option<u64>) -> u64 {
-        quorate_core::copy_size::stream_bytes(live, stored.filter(|_| (self.compresses)()))
+        quorate_core::space::copy_size::stream_bytes(live, stored.filter(|_| (self.compresses)()))
     }
 
     /// The snapshot directory.

@@ -6,7 +6,7 @@ use quorate_core::apply::{Effects, Fatal, StateMachine};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::compact::Compaction;
 use quorate_core::policy::batch_rule::BATCH_BYTES;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_proto::raftpb;
 
 use super::backend::NamedEngine;

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use engine_shared::deferred_delete::DeferredDelete;
 use quorate_core::bbolt::{BucketSource, PairVisitor, WriteError};
-use quorate_core::copy_size::copy_bytes;
+use quorate_core::space::copy_size::copy_bytes;
 
 use super::queue::{Chunk, Queue, Spool, revoked};
 use super::{Form, Permit, Producer, receiver_gone};

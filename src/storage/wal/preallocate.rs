@@ -276,7 +276,7 @@ impl Worker {
 
 #[cfg(test)]
 mod tests {
-    use quorate_core::disk_space::Space;
+    use quorate_core::space::disk_space::Space;
 
     use super::*;
     use crate::disk::MemDisk;

@@ -22,7 +22,7 @@
 use engine_api::{Engine, Reclaim};
 
 use super::Metrics;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 
 /// The values of `etcd_mvcc_db_total_size_in_bytes`, `etcd_mvcc_db_total_size_in_use_in_bytes` and
 /// `etcd_server_quota_backend_bytes`.

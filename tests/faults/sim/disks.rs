@@ -4,7 +4,7 @@
 use std::rc::Rc;
 use std::time::Duration;
 
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 use tokio::time::{Instant, sleep};
 
 use crate::machine::Aim;

@@ -2,7 +2,7 @@
 
 use engine_api::{Batch, Durability, Engine, Options, Table};
 use engine_conformance::Rng;
-use quorate_core::disk_space::engine_bytes;
+use quorate_core::space::disk_space::engine_bytes;
 use quorate_proto::etcdserverpb as pb;
 
 use super::persistent;

@@ -13,7 +13,7 @@ use quorate_core::event::{History, HistoryError};
 use quorate_core::mvcc::compact::Compaction;
 use quorate_core::mvcc::history::event;
 use quorate_core::mvcc::{ReadError, ValueReader};
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Revision};
 use quorate_proto::{KeyValueBytes, etcdserverpb as pb};
 use quorate_server::state::shared::{PublishedState, Shared, SharedHistory};

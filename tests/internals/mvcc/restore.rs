@@ -11,7 +11,7 @@ use quorate_core::command::Command;
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::encoding::revision_key;
 use quorate_core::mvcc::saved_index::Mark;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::Revision;
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::mvccpb::KeyValue;

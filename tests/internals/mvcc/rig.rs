@@ -14,7 +14,7 @@ use quorate_core::mvcc::compact::{Compaction, ScheduledCompaction, SliceProgress
 use quorate_core::mvcc::hash::{KvHash, KvHasher};
 use quorate_core::mvcc::saved_index::{Mark, SavedIndex};
 use quorate_core::mvcc::{Store, ValueReader};
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::raftpb;
 

@@ -22,7 +22,7 @@ use quorate_core::header::header;
 use quorate_core::mvcc::history::event;
 use quorate_core::mvcc::query::{Query, QueryScan};
 use quorate_core::mvcc::{ReadError, ValueReader};
-use quorate_core::quota::Quota;
+use quorate_core::space::quota::Quota;
 use quorate_core::validate::{self, CheckError};
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Op;

@@ -1,9 +1,9 @@
 //! Tells the space manager of exceeded quotas and large writes, and grants extra quota after a
 //! NOSPACE alarm is disarmed.
 
-use quorate_core::disk_space::engine_bytes;
-use quorate_core::quota::Limit;
-use quorate_core::space_account::SMALL_DELETE_BYTES;
+use quorate_core::space::disk_space::engine_bytes;
+use quorate_core::space::quota::Limit;
+use quorate_core::space::space_account::SMALL_DELETE_BYTES;
 use quorate_proto::etcdserverpb as pb;
 
 use super::Applier;
@@ -41,7 +41,7 @@ impl Applier {
 
     /// Call this when alarms were raised or disarmed. After a NOSPACE alarm, clients need extra
     /// quota for the requests that free space: see
-    /// [`Quota::disarmed`](quorate_core::quota::Quota::disarmed).
+    /// [`Quota::disarmed`](quorate_core::space::quota::Quota::disarmed).
     pub(super) fn alarms_changed(&mut self) {
         let (kind, local) = (pb::AlarmType::Nospace, self.machine.members.local);
         let nospace = self.machine.alarms.any(kind);

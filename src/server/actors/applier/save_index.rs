@@ -13,7 +13,7 @@ use actix::prelude::*;
 use engine_api::Batch;
 use quorate_core::mvcc::save_schedule::Schedule;
 use quorate_core::mvcc::saved_index::{Encoder, SavePoint};
-use quorate_core::space_account::Writer;
+use quorate_core::space::space_account::Writer;
 use quorate_storage::index_file::{IndexFile, NewFile};
 use tokio::sync::oneshot;
 

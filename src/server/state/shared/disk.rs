@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 
 use parking_lot::Mutex;
-use quorate_core::disk_space::{Notice, Peer, Verdict};
-use quorate_core::space_account::SpaceDecision;
+use quorate_core::space::disk_space::{Notice, Peer, Verdict};
+use quorate_core::space::space_account::SpaceDecision;
 use quorate_core::types::{Index, MemberId, Uptime};
 use tokio::sync::watch;
 

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use actix::prelude::*;
 use quorate_core::alarm::Alarms;
-use quorate_core::copy_size::copy_bytes;
-use quorate_core::disk_space::Usage;
-use quorate_core::quota::Limit;
-use quorate_core::space_account::Writer;
+use quorate_core::space::copy_size::copy_bytes;
+use quorate_core::space::disk_space::Usage;
+use quorate_core::space::quota::Limit;
+use quorate_core::space::space_account::Writer;
 use quorate_core::types::Index;
 use quorate_storage::outgoing::Permit;
 use quorate_storage::volumes::Volume;

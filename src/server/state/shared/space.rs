@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use engine_api::{Compression, Engine};
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::Index;
 
 use super::Shared;

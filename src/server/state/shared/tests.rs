@@ -12,7 +12,7 @@ use quorate_core::event::{Event, History, HistoryError};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::compact::Compaction;
 use quorate_core::mvcc::hash::KvHash;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::{etcdserverpb as pb, raftpb};
 

@@ -8,7 +8,7 @@ use quorate_core::cluster::membership::{Membership, Version};
 use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::lease::{CHECKPOINT_BATCH, EXPIRED_PER_TICK, Lessor, LessorOptions};
 use quorate_core::mvcc::ValueReader;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId, Uptime};
 use quorate_proto::raftpb::{Entry, EntryType};
 

@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use prost::Message;
 use quorate_core::command::Command;
-use quorate_core::quota;
+use quorate_core::space::quota;
 use quorate_core::txn_outline::{Fault, Outline};
 use quorate_core::validate::{self, CheckError};
 use quorate_proto::etcdserverpb::TxnRequest;

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_core::disk_space::Space;
+use quorate_core::space::disk_space::Space;
 use quorate_storage::disk::{Disk, DiskFile, Location, MemDisk, OpenMode, SharedDisk};
 
 use super::{DATA_DIR, Machine, Tear, Volume, WAL_DIR};

@@ -14,7 +14,7 @@ use quorate_core::command::{Command, LoggedCommand};
 use quorate_core::mvcc::ValueReader;
 use quorate_core::mvcc::range::Cutoff;
 use quorate_core::mvcc::write_cost::reply_query;
-use quorate_core::quota::{Quota, Sizes};
+use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::{ClusterId, MemberId};
 use quorate_proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use quorate_proto::etcdserverpb::request_op::Request as Op;

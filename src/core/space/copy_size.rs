@@ -1,7 +1,7 @@
 //! What a second copy of the store takes on a disk, and whether it fits: for a defragmentation, a
 //! snapshot and a repair. `space_account/` knows the room for it.
 
-use crate::disk_space::{PAGE_BYTES, ROW_BYTES};
+use crate::space::disk_space::{PAGE_BYTES, ROW_BYTES};
 
 /// The disk space for a copy of `live_bytes`, with the padding of its pages.
 pub fn copy_bytes(live_bytes: u64) -> u64 {

@@ -13,7 +13,7 @@ use std::time::Duration;
 use engine_api::{Batch, Op, ValueFile};
 use serde::{Deserialize, Serialize};
 
-use crate::copy_size::Defrag;
+use crate::space::copy_size::Defrag;
 use crate::types::{Index, Uptime};
 use crate::wal::SEGMENT_BYTES;
 

@@ -16,8 +16,8 @@ use quorate_proto::etcdserverpb::AlarmType::Nospace;
 use self::pages::PageCredit;
 use crate::alarm::Alarms;
 use crate::cluster::membership::Membership;
-use crate::disk_space::{DeleteRoom, Peer, Reserve, Space, Usage, Verdict};
-use crate::quota::{Quota, Recovery, Sizes};
+use crate::space::disk_space::{DeleteRoom, Peer, Reserve, Space, Usage, Verdict};
+use crate::space::quota::{Quota, Recovery, Sizes};
 use crate::types::{Index, MemberId, Uptime};
 
 /// Tombstones of up to this many bytes need no reservation, and may use the reserve.
@@ -100,7 +100,7 @@ pub struct SpaceDecision {
     pub verdict: Verdict,
     /// Whether this member has to propose its alarm.
     pub raises: bool,
-    /// See [`Notice::may_disarm`](crate::disk_space::Notice::may_disarm).
+    /// See [`Notice::may_disarm`](crate::space::disk_space::Notice::may_disarm).
     pub may_disarm: bool,
     /// This member's room for tombstones, and that of a quorum. `None` if every delete fits.
     pub delete_room: Option<DeleteRoom>,

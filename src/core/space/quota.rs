@@ -12,7 +12,7 @@
 use quorate_proto::etcdserverpb as pb;
 use quorate_proto::etcdserverpb::request_op::Request as Op;
 
-use super::command::Command;
+use crate::command::Command;
 
 const PUT_OVERHEAD: u64 = 256;
 const LEASE_OVERHEAD: u64 = 64;

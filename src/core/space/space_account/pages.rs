@@ -4,7 +4,7 @@
 //! the file system shows them. The others count on trial, since nobody knows whether the next rows
 //! fit them. If the files grow into the reserve although such pages are free, they stop counting.
 
-use crate::disk_space::{Reserve, Usage};
+use crate::space::disk_space::{Reserve, Usage};
 
 #[derive(Default, Debug)]
 pub(super) struct PageCredit {

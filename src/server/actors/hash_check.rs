@@ -4,7 +4,7 @@
 //! - out: `Requests` (alarms, a read index) to actors/raft/mod.rs; hash queries to other members,
 //!   through [`Peers`]
 //!
-//! `core/integrity.rs` evaluates the hashes. A round of a check has no time limit, and the interval
+//! `core/hash_check.rs` evaluates the hashes. A round of a check has no time limit, and the interval
 //! until the next round is counted from its end.
 
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use futures_util::future::{BoxFuture, join_all};
 use quorate_config::duration::GoDuration;
 use quorate_core::cluster::membership::{MemberRecord, Version};
 use quorate_core::command::{Command, LoggedCommand};
-use quorate_core::integrity::{
+use quorate_core::hash_check::{
     self, CompactionCheck, CompactionVerdict, InitialCheckResult, MemberHash, Mismatch,
     MismatchKind, NoHash, PeerAnswer, PeriodicVerdict, StartVerdict,
 };
@@ -131,9 +131,9 @@ pub async fn check_at_start(
         .await
         .map_err(|error| format!("{local} failed to fetch hash ({error})"))?;
     let answers = ask_all(shared, peers, own.newest).await;
-    let verdict = integrity::start_verdict(local, &own, &answers, &voters(shared));
+    let verdict = hash_check::start_verdict(local, &own, &answers, &voters(shared));
     for peer in answers {
-        let Some(found) = integrity::at_start(&own, &peer) else { continue };
+        let Some(found) = hash_check::at_start(&own, &peer) else { continue };
         let text = match found {
             InitialCheckResult::Different => "found different hash values from remote peer",
             InitialCheckResult::OtherCompaction => {
@@ -201,7 +201,7 @@ async fn periodic(
     }
     let second = own_hash(&deps.shared).await?;
     let verdict =
-        integrity::periodic(deps.shared.member_id, &first, &second, &peers, &voters(&deps.shared));
+        hash_check::periodic(deps.shared.member_id, &first, &second, &peers, &voters(&deps.shared));
     Ok((verdict, peers.iter().filter(|peer| peer.answer.is_ok()).count()))
 }
 

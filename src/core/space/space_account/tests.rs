@@ -1,7 +1,7 @@
 use super::*;
 use crate::cluster::membership::MemberRecord;
-use crate::copy_size::Defrag;
-use crate::disk_space::{FreePages, Notice, Space};
+use crate::space::copy_size::Defrag;
+use crate::space::disk_space::{FreePages, Notice, Space};
 use crate::types::ClusterId;
 
 const MIB: u64 = 1 << 20;
