@@ -19,7 +19,7 @@ pub fn read(path: &Path) -> String {
 }
 
 /// The metrics that a text names, without the suffixes of histograms.
-fn metrics_in(text: &str) -> BTreeSet<&str> {
+pub fn metrics_in(text: &str) -> BTreeSet<&str> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let named = words.filter(|word| PREFIXES.iter().any(|prefix| word.starts_with(prefix)));
     let listed = |name: &str| TABLE.contains(&format!("\"{name}\""));
