@@ -22,17 +22,19 @@ jobs:
       contents: read
       id-token: write
       attestations: write
+      artifact-metadata: write
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains
       - run: scripts/release "${GITHUB_REF_NAME#v}" advisories packages packaged image
         shell: bash
-      - uses: actions/attest-build-provenance@v3
+      # This needs a public repository, or GitHub Enterprise Cloud.
+      - uses: actions/attest@v4
         with:
           subject-checksums: target/packages/SHA256SUMS
-      - uses: actions/upload-artifact@v4
+      - uses: actions/upload-artifact@v7
         with:
           name: quorate-${{ github.ref_name }}
           path: target/packages

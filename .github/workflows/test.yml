@@ -5,13 +5,17 @@ on:
   push:
     branches: [main]
   pull_request:
+  schedule:
+    - cron: "17 3 * * *"
+  workflow_dispatch:
 
 permissions:
   contents: read
 
 concurrency:
-  group: test-${{ github.ref }}
-  cancel-in-progress: ${{ github.event_name == 'pull_request' }}
+  # A waiting run is replaced by the next of its group, and each push has slices of its own.
+  group: test-${{ github.event.pull_request.number || github.run_id }}
+  cancel-in-progress: true
 
 jobs:
   gate:
@@ -22,7 +26,7 @@ jobs:
       image: rust:1.100-bookworm
       options: --privileged --init --volume /dev:/dev
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains
@@ -34,14 +38,21 @@ jobs:
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
+          fetch-depth: 0
+      # A scheduled or manual run has no base, and so runs all slices.
       - id: list
-        run: echo "names=$(scripts/testing/slices)" >>"$GITHUB_OUTPUT"
+        run: |
+          names=$(scripts/testing/slices "$BASE")
+          echo "names=$names" >>"$GITHUB_OUTPUT"
+        env:
+          BASE: ${{ github.event.pull_request.base.sha || github.event.before }}
 
   slice:
     needs: slices
+    if: needs.slices.outputs.names != '[]'
     runs-on: ubuntu-24.04
     timeout-minutes: 60
     container: *container
@@ -50,7 +61,7 @@ jobs:
       matrix:
         name: ${{ fromJSON(needs.slices.outputs.names) }}
     steps:
-      - uses: actions/checkout@v5
+      - uses: actions/checkout@v7
         with:
           persist-credentials: false
       - uses: ./.github/actions/toolchains

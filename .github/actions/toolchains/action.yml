@@ -3,14 +3,14 @@ description: Adds what `scripts/test --full` needs to Rust's image of Debian 12
 runs:
   using: composite
   steps:
-    - uses: actions/setup-go@v6
+    - uses: actions/setup-go@v7
       with:
         go-version: "1.27"
         cache: false
-    - uses: actions/setup-node@v5
+    - uses: actions/setup-node@v7
       with:
         node-version: "26"
-    - uses: mamba-org/setup-micromamba@v2
+    - uses: mamba-org/setup-micromamba@v3
       with:
         init-shell: none
     # actions/setup-python has builds only for Ubuntu, whose glibc is newer than Debian 12's.
