@@ -47,7 +47,7 @@ pub use self::survey::{Answering, overview, settled};
 pub use self::target::{NoSurvey, Target, user_of_jwt};
 use self::verdict::Health;
 
-/// etcd's default. It does not report its setting, and neither do releases up to 0.6.0.
+/// etcd's default. It does not report its setting.
 const ELECTION_TIMEOUT: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
@@ -300,9 +300,10 @@ impl Member {
     pub fn program(&self) -> Option<String> {
         let version = &self.status.as_ref()?.version;
         match &self.metrics {
-            Some(Metrics { product: "quorate", signs, .. }) => {
-                Some(format!("Quorate {}", signs.release.as_deref().unwrap_or("up to 0.3.0")))
-            }
+            Some(Metrics { product: "quorate", signs, .. }) => Some(format!(
+                "Quorate {}",
+                signs.release.as_deref().unwrap_or("of an unknown release")
+            )),
             // Without metrics, a later version could be etcd or Quorate, because all Quorate
             // releases report one.
             None if !["3.4.", "3.5.", "3.6."].iter().any(|old| version.starts_with(old)) => None,

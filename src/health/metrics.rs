@@ -79,8 +79,7 @@ pub(super) struct Signs {
     /// One of these peers counts as connected, but its heartbeats do not arrive.
     pub unheard: Vec<Id>,
     pub traffic: Option<traffic::Sample>,
-    /// Whether the last test handshake with each peer succeeded. etcd and release 0.4.0 do not
-    /// report this.
+    /// Whether the last test handshake with each peer succeeded. etcd does not report this.
     pub reconnectable: BTreeMap<Id, bool>,
     /// The certificates of this member that others would refuse.
     pub invalid: Vec<InvalidCertificate>,
@@ -93,7 +92,7 @@ pub(super) struct Signs {
     /// The share of `--quota-physical-bytes` that is used.
     pub physical_share: f64,
     pub physical_quota: Option<f64>,
-    /// `None` for etcd and release 0.4.0, which do not report it.
+    /// `None` for etcd, which does not report it.
     pub disk: Option<Disk>,
     /// Whether either disk is stalled or full, and whether that of the engine is stalled.
     pub disk_stalled: bool,
@@ -108,7 +107,7 @@ pub(super) struct Signs {
     pub audit_pending_since: Option<f64>,
     pub audit_dropped: bool,
     pub audit_refused: bool,
-    /// The Quorate release. Releases up to 0.3.0 do not report it.
+    /// The Quorate release.
     pub release: Option<String>,
     /// Major and minor version, such as `3.5`.
     pub cluster_version: Option<String>,
@@ -125,7 +124,7 @@ pub(super) struct Signs {
     pub transfers: Vec<Transfer>,
 }
 
-/// The random IDs of processes. etcd and releases up to 0.6.0 have none, and report none.
+/// The random IDs of processes. etcd has none.
 #[derive(Default)]
 pub(super) struct Identity {
     pub own: Option<Id>,
@@ -170,7 +169,7 @@ impl Transfer {
     }
 }
 
-/// The limits by prefix, user and address. etcd and 0.4.0 have none.
+/// The limits by prefix, user and address. etcd has none.
 #[derive(Default)]
 pub(super) struct Limits {
     /// A digest of the rules, or 0 if there are none.
@@ -180,7 +179,7 @@ pub(super) struct Limits {
     pub used: BTreeMap<(String, String), f64>,
     /// The Unix time of the last refusal of each rule.
     pub last_refusals: BTreeMap<String, f64>,
-    /// The rules that only warn, and those that block. 0.5.0 does not tell.
+    /// The rules that only warn, and those that block.
     pub warning: BTreeSet<String>,
     pub blocking: BTreeSet<String>,
 }

@@ -8,7 +8,7 @@ use crate::{Id, Metrics};
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Process {
-    /// `None` for etcd and releases up to 0.6.0.
+    /// `None` for etcd.
     pub id: Option<Id>,
     /// The start in hundredths of a second of Unix time, as Linux has it.
     pub start: Option<i64>,

@@ -17,7 +17,7 @@ const ANSWER_BYTES: usize = 16;
 #[derive(thiserror::Error, Serialize, Clone, Copy, PartialEq, Eq, Debug)]
 #[serde(rename_all = "snake_case")]
 pub enum Unknown {
-    #[error("the server records no times (etcd, or Quorate 0.3.0 and older)")]
+    #[error("the server records no times (it is etcd)")]
     Unsupported,
     #[error("this member's record of times begins later")]
     BeforeRecord,

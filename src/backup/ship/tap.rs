@@ -30,14 +30,14 @@ impl Tap {
         Tap { backlog: Mutex::new(backlog), stirred: Notify::new(), has_past, caught_up }
     }
 
-    /// Notes that the member has applied all that was committed at the time `asked`, by which it had
-    /// seen this many changes of its leader.
+    /// Notes that the member has applied all that was committed at the time `asked`, by which it
+    /// had seen this many changes of its leader.
     pub fn caught_up(&self, leader_changes: u64, asked: Uptime) {
         *self.caught_up.lock() = Some((leader_changes, asked));
     }
 
-    /// Whether an entry that is applied `now` was committed just before. `None` until the member has
-    /// caught up with its current leader.
+    /// Whether an entry that is applied `now` was committed just before. `None` until the member
+    /// has caught up with its current leader.
     pub fn is_current(&self, leader_changes: u64, now: Uptime) -> Option<bool> {
         let (_, asked) = self.caught_up.lock().filter(|(seen, _)| *seen == leader_changes)?;
         Some(now.0.saturating_sub(asked.0) <= EXACT_MS)

@@ -118,8 +118,8 @@ pub enum Relation {
 /// The IDs with which a member can still prove a head after its WAL has been cut at `end`.
 #[derive(Clone, PartialEq, Eq, Hash, Debug)]
 pub struct Anchor {
-    /// A start uses the anchor only if its log has this entry. So whatever has replaced the log, the
-    /// anchor proves nothing about another past.
+    /// A start uses the anchor only if its log has this entry. So whatever has replaced the log,
+    /// the anchor proves nothing about another past.
     pub end: EntryId,
     /// Ascending, and none of them after `end`.
     pub ids: Vec<EntryId>,

@@ -38,7 +38,7 @@ pub struct CheckRecord {
     /// The snapshots with a damaged part, newest first. Retention must not rely on them, and object
     /// sizes may not reveal the damage.
     pub damaged: Vec<SnapshotName>,
-    /// Kept for release 0.4.0, which requires this field and stores the clock only here.
+    /// Release 0.7.0 requires this field, and a backup of 0.4.0 has the clock only here.
     pub clock: RetentionClock,
     pub readings: Readings,
 }

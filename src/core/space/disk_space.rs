@@ -295,8 +295,7 @@ pub struct DeleteRoom {
     pub has_reserve: bool,
 }
 
-/// The disk status that a member sends to its peers. etcd and release 0.4.0 send none, and release
-/// 0.5.0 only the first two fields.
+/// The disk status that a member sends to its peers. etcd sends none.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Notice {

@@ -32,7 +32,7 @@
 //! | `/1` | clients' keys; the `/1` prefix is hidden from clients |
 //! | `/2` | users and roles, if any exist |
 //!
-//! **Duties of the caller.** Members of etcd 3.6 and later, and of Quorate 0.1.0, exit when they
+//! **Duties of the caller.** Members of etcd 3.6 and later exit when they
 //! apply an entry of the v2 API, and exit again at each restart. So no such entry, a `SYNC`
 //! included, may be proposed before every member has confirmed that it applies them. The caller
 //! checks again whenever the members change. A member that does not apply them must get neither

@@ -40,7 +40,7 @@ pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
         } else if signs.is_forced && cluster.members.len() > 1 {
             let problem = warning(
                 format!("{name} still runs with --force-new-cluster"),
-                "Its next start ignores the flag, but etcd or Quorate 0.5.0 would obey it, and \
+                "Its next start ignores the flag, but etcd would obey it, and \
                  remove all other members. Remove the flag, and restart the member.",
             );
             evidence.refute(problem.of(member));

@@ -4,8 +4,8 @@
 //! - out: `Requests` (alarms, a read index) to actors/raft/mod.rs; hash queries to other members,
 //!   through [`Peers`]
 //!
-//! `core/hash_check.rs` evaluates the hashes. A round of a check has no time limit, and the interval
-//! until the next round is counted from its end.
+//! `core/hash_check.rs` evaluates the hashes. A round of a check has no time limit, and the
+//! interval until the next round is counted from its end.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -2,7 +2,7 @@
 //! and receives their notices.
 //!
 //! A member with nothing to report sends nothing. The response has the receiver's own notice.
-//! Release 0.5.0 responds without one, and etcd and release 0.4.0 with 404.
+//! etcd responds with 404.
 
 use std::sync::Arc;
 

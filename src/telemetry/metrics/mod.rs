@@ -486,7 +486,7 @@ catalogue! {
     process_info: GaugeVec = "quorate_process_info", ["process"], NONE,
         "1 for the random ID of this process, which tells it from another with the same member ID.";
     peer_process: GaugeVec = "quorate_peer_process_info", ["peer", "process"], NONE,
-        "1 for each process that acts as a connected peer. The ID is all zeros for etcd and for releases up to 0.6.0.";
+        "1 for each process that acts as a connected peer. The ID is all zeros for etcd.";
     configured_peer_url: GaugeVec = "quorate_configured_peer_url_info", ["url"], NONE,
         "1 for each URL of --initial-advertise-peer-urls, unless a later start has left that setting out.";
     started_alone: Gauge = "quorate_started_without_listed_peers", [], NONE,

@@ -100,8 +100,8 @@ pub(crate) fn replay(
     backup.replay(history, moment, &engine, &JOB)
 }
 
-/// Restores a moment that `holder` has. The reader may ask for the history only after a fault that has
-/// caused a second one.
+/// Restores a moment that `holder` has. The reader may ask for the history only after a fault that
+/// has caused a second one.
 fn restore(
     bucket: &Bucket,
     backup: &Backup,
