@@ -220,6 +220,7 @@ impl Shared {
             let sealed = work.sealed;
             drop(work);
             if let Err(error) = self.flush() {
+                self.poison.note_unseen(&error);
                 self.stop_after(error);
                 return;
             }
@@ -287,6 +288,7 @@ impl Shared {
             work.compact = false;
             drop(work);
             if let Err(error) = self.compact() {
+                self.poison.note_unseen(&error);
                 self.stop_after(error);
                 return;
             }

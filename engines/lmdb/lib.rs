@@ -34,7 +34,7 @@
 //!   longer keys are stored.
 //! - The file cannot outgrow `map-bytes` of address space, which is reserved on opening. The
 //!   default costs nothing with 48 address bits. A process that lacks the space gets a smaller map.
-//!   A commit that exceeds the map fails as on a full disk.
+//!   A commit that exceeds the map fails with `FileTooLarge`.
 //! - An open view keeps the pages that later commits free from being reused, so the file grows
 //!   while a view is open. At most 8192 views can be open at once; the next view fails.
 //! - The engine's memory is the page cache. Mapped pages count towards the process's memory, and

@@ -279,7 +279,7 @@ fn views_beyond_the_readers_are_refused_and_harm_nothing() {
 }
 
 #[test]
-fn full_map_is_a_full_disk_and_a_larger_one_opens_it() {
+fn full_map_fails_a_commit_and_a_larger_one_opens_it() {
     let dir = tempfile::tempdir().unwrap();
     let mut durable = 0;
     {

@@ -1,25 +1,42 @@
 //! Makes an engine reject commits after a failed write, because the content of its file is then
 //! unknown.
 
+use std::io::ErrorKind;
 use std::sync::OnceLock;
 
 use engine_api::EngineError;
 
 /// Why an engine rejects further commits. Empty while it is healthy.
 #[derive(Default, Debug)]
-pub struct Poison(OnceLock<String>);
+pub struct Poison {
+    reason: OnceLock<String>,
+    /// Set if the reason is a full disk that no caller has seen.
+    unseen: OnceLock<ErrorKind>,
+}
 
 impl Poison {
     /// Why the engine was stopped, if it was.
     pub fn reason(&self) -> Option<&str> {
-        self.0.get().map(String::as_str)
+        self.reason.get().map(String::as_str)
     }
 
     /// Fails with `Poisoned` and the reason if the engine is stopped.
     pub fn check(&self) -> Result<(), EngineError> {
-        match self.reason() {
-            Some(reason) => Err(EngineError::Poisoned(reason.to_owned())),
-            None => Ok(()),
+        let Some(reason) = self.reason() else { return Ok(()) };
+        let stopped = EngineError::Poisoned(reason.to_owned());
+        Err(match self.unseen.get() {
+            Some(&kind) => EngineError::Io { what: stopped.to_string(), source: kind.into() },
+            None => stopped,
+        })
+    }
+
+    /// Call this before [`Self::stop`] for the error of a background thread. If that has met a full
+    /// disk, [`Self::check`] then fails with `Io`, because its caller may be able to make room.
+    pub fn note_unseen(&self, error: &EngineError) {
+        if let EngineError::Io { source, .. } = error
+            && matches!(source.kind(), ErrorKind::StorageFull | ErrorKind::QuotaExceeded)
+        {
+            self.unseen.get_or_init(|| source.kind());
         }
     }
 
@@ -28,7 +45,7 @@ impl Poison {
     pub fn stop(&self, error: EngineError) -> EngineError {
         if !matches!(error, EngineError::Unusable(_)) {
             // Keep the first reason.
-            let _ = self.0.set(error.to_string());
+            let _ = self.reason.set(error.to_string());
         }
         error
     }
@@ -37,6 +54,16 @@ impl Poison {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_full_disk_in_the_background_keeps_its_kind() {
+        let poison = Poison::default();
+        let error = EngineError::Io { what: "flush".into(), source: ErrorKind::StorageFull.into() };
+        poison.note_unseen(&error);
+        poison.stop(error);
+        let Err(EngineError::Io { what, source }) = poison.check() else { panic!("{poison:?}") };
+        assert!(what.contains("flush") && source.kind() == ErrorKind::StorageFull, "{what}");
+    }
 
     #[test]
     fn the_first_failure_stops_an_engine_and_a_refusal_does_not() {

@@ -1,5 +1,7 @@
 //! Asks an engine what its defragmentation would take and return.
 
+use std::io::ErrorKind::FileTooLarge;
+
 use engine_api::{Compression, Engine, EngineError};
 use quorate_core::space::copy_size::Defrag;
 
@@ -7,9 +9,10 @@ use quorate_core::space::copy_size::Defrag;
 pub const NOT_ERASED: &str = "the files were shrunk in place, but deleted values may remain in \
     them; to erase those, defragment again when the disk has room for a copy";
 
-/// Whether a copy has failed because the disk has no room for it.
+/// Whether a copy has failed because the disk or LMDB's map has no room for it.
 pub fn lacks_room(error: &EngineError) -> bool {
     crate::is_no_space(error)
+        || matches!(error, EngineError::Io { source, .. } if source.kind() == FileTooLarge)
 }
 
 /// `size` is the last known [`Engine::size`].

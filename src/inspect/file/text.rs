@@ -44,7 +44,8 @@ impl<'a> Text<'a> {
             }
             _ => {}
         }
-        let input = BufReader::new(Cursor::new(head).chain(input));
+        // The empty end keeps the decoder from asking a terminal for a second EOF.
+        let input = BufReader::new(Cursor::new(head).chain(input).chain(io::empty()));
         let text = DecodingReader::new(input, encoding_rs::UTF_8.new_decoder());
         let mut bytes = BufReader::new(text).bytes().map(|byte| {
             byte.map_err(|it| {
