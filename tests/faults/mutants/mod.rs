@@ -117,6 +117,7 @@ fn sources(arguments: &[&str]) -> Vec<PathBuf> {
         ["test", "-p", "quorate-core", "--lib", path] => module("src/core", path),
         ["test", "-p", "quorate-server", "--lib", path] => module("src/server", path),
         ["test", "-p", "quorate-storage", "--lib", path] => module("src/storage", path),
+        ["test", "-p", "quorate-models", "--lib", path] => module("tests/faults/models", path),
         ["test", "-p", "quorate-sim", "--test", "seeds", _] => {
             files(root().join("tests/faults/sim/tests/seeds")).collect()
         }

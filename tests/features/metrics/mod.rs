@@ -39,6 +39,12 @@ fn touch_all(m: &Metrics) {
     m.count_client_request(false, Some("3.7"));
     m.healthcheck.with(&["livez", "serializable_read"]).set(1);
     m.healthchecks.with(&["livez", "serializable_read", "success"]).increment(1);
+    m.backup_open.with(&["h", "c", "a=http://a"]).set(1);
+    for gauge in
+        [&m.backup_open_first, &m.backup_open_last, &m.backup_open_revision, &m.backup_open_keys]
+    {
+        gauge.with(&["h"]).set(1);
+    }
     m.known_peers.with(&["a", "b"]).set(1);
     m.peer("a", "b").round_trip_seconds.record(0.01);
     m.peer_received_failures.with(&["127.0.0.1"]).increment(1);

@@ -27,7 +27,8 @@ pub(super) enum Phase {
         number: u64,
         has_waited: bool,
     },
-    Waits,
+    /// It keeps looking, and waits anew if it finds anything else.
+    Waits(Vec<Found>),
     /// `sealed` of the histories in `closes` are sealed.
     Begins {
         closes: Vec<Closure>,
@@ -109,7 +110,8 @@ impl Backups {
                 return None;
             }
             Phase::Looked { .. } => Step::Decide,
-            Phase::Waits => Step::Timeout,
+            Phase::Waits(seen) if *seen != found(state) => Step::Look,
+            Phase::Waits(_) => Step::Timeout,
             Phase::Begins { closes, sealed, .. } if *sealed < closes.len() => Step::Seal,
             Phase::Begins { .. } => Step::Record,
             Phase::Idle => {
@@ -196,16 +198,7 @@ impl Backups {
     }
 
     fn look(&self, state: &mut State, at: usize, has_waited: bool) -> Phase {
-        let found = Vec::from_iter(state.register.histories().iter().zip(&state.histories).map(
-            |(registered, history)| {
-                let end = match registered.closure.and_then(|closure| closure.head) {
-                    Some(head) => End { head, is_sealed: true },
-                    None => End { head: head(&history.data), is_sealed: history.is_sealed },
-                };
-                let is_closed = registered.closure.is_some();
-                Found { id: registered.id.clone(), has_own_cluster_id: true, is_closed, end }
-            },
-        ));
+        let found = found(state);
         let log = self.view(state, at);
         let goes_on = |it: &&Found| !it.end.is_sealed && log.continues(it.end.head.entry.index);
         if let Some(best) = proven(&found, &log).filter(goes_on) {
@@ -237,12 +230,10 @@ impl Backups {
         };
         let mut closes = match next_step(found, member) {
             succession::Step::Append(_) => return self.look(state, at, false),
-            succession::Step::Wait | succession::Step::WaitForWrite if !has_waited => {
-                return Phase::Waits;
-            }
             succession::Step::Begin(closes) => closes,
-            // Only a write ends this.
-            _ => return Phase::Waits,
+            succession::Step::Wait | succession::Step::WaitForWrite => {
+                return Phase::Waits(found.to_vec());
+            }
         };
         if closes.is_empty() && !self.has(Rule::ClosingNeedsProof) {
             let open = found.iter().filter(|it| !it.is_closed);
@@ -265,4 +256,17 @@ fn attach(state: &mut State, at: usize, history: usize, index: usize) {
     let shipper = &mut state.shippers[at];
     (shipper.attached, shipper.holds_after) = (Some((history, index)), index);
     state.sites[shipper.site].note = None;
+}
+
+fn found(state: &State) -> Vec<Found> {
+    Vec::from_iter(state.register.histories().iter().zip(&state.histories).map(
+        |(registered, history)| {
+            let end = match registered.closure.and_then(|closure| closure.head) {
+                Some(head) => End { head, is_sealed: true },
+                None => End { head: head(&history.data), is_sealed: history.is_sealed },
+            };
+            let is_closed = registered.closure.is_some();
+            Found { id: registered.id.clone(), has_own_cluster_id: true, is_closed, end }
+        },
+    ))
 }
