@@ -141,6 +141,9 @@ impl Pass<'_> {
             }
             if last.index > index {
                 (index, end) = (last.index, Some(last));
+            } else if bytes.is_none() {
+                // A seal has taken the name of a lost segment.
+                return Err(self.bad(name, Flaw::Missing).into());
             }
             names.push(name);
         }

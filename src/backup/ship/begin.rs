@@ -5,7 +5,7 @@ use std::time::Duration;
 use quorate_core::backup::backlog::Relation;
 use quorate_core::backup::layout::HistoryId;
 use quorate_core::backup::records::{Beginning, Closer, Closure, Record};
-use quorate_core::backup::succession::{End, Found, Log, Member, Step, WAIT, next_step};
+use quorate_core::backup::succession::{End, Found, Log, Member, Step, next_step, patience};
 use quorate_core::backup::{Cause, Origin};
 use tokio::time::Instant;
 
@@ -81,6 +81,7 @@ impl Shipper {
                 moved: now,
             },
         };
+        let patience = patience(&look.found, &*self.tap.backlog());
         let step = next_step(
             &look.found,
             Member {
@@ -88,7 +89,7 @@ impl Shipper {
                 has_peers: self.source.about().has_peers,
                 restored: restored.as_ref(),
                 leaves: attached.as_ref().filter(|it| it.is_left).map(|it| &it.id),
-                has_waited: now >= (waiting.moved + WAIT).min(waiting.since + WAIT_MAX),
+                has_waited: now >= (waiting.moved + patience).min(waiting.since + WAIT_MAX),
             },
         );
         Ok(match step {

@@ -13,7 +13,7 @@
 //! | `attach.rs` | finds this cluster's history, and follows its head |
 //! | `begin.rs` | begins a history, and closes earlier ones |
 //! | `segments.rs` | uploads entries as segments |
-//! | `upkeep.rs` | takes snapshots, merges segments, and runs checks, retention and the survey, all in the background |
+//! | `upkeep.rs` | takes snapshots, merges segments, and runs checks and retention, all in the background |
 //! | `checks.rs` | checks the backup, and triggers the repair of flaws |
 //! | `retention.rs` | deletes expired objects |
 //! | `survey.rs` | reports other open histories |

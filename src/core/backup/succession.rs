@@ -13,8 +13,7 @@ use super::layout::HistoryId;
 use super::records::{Closer, Closure};
 use super::{EntryId, Head};
 
-/// How long a member lets another one go first.
-pub const WAIT: Duration = Duration::from_secs(30);
+const WAIT: Duration = Duration::from_secs(30);
 
 /// What the decision needs of a member's [`Backlog`](super::backlog::Backlog).
 pub trait Log {
@@ -68,7 +67,7 @@ pub struct Member<'a> {
     pub restored: Option<&'a Restored>,
     /// A history with a flaw that no snapshot heals, or one that this member has tried to seal.
     pub leaves: Option<&'a HistoryId>,
-    /// Whether [`Step::Wait`] has lasted for [`WAIT`].
+    /// Whether [`Step::Wait`] has lasted for the [`patience`].
     pub has_waited: bool,
 }
 
@@ -88,6 +87,15 @@ pub fn proven<'a>(found: &'a [Found], log: &dyn Log) -> Option<&'a Found> {
     let is_proven =
         |it: &&Found| it.has_own_cluster_id && log.relation(it.end.head.entry) == Relation::Same;
     found.iter().filter(is_proven).max_by_key(|it| (it.end.head.entry.index, !it.is_closed))
+}
+
+/// How long a member lets another one go first.
+pub fn patience(found: &[Found], log: &dyn Log) -> Duration {
+    // At a seal, the member that has the proof waits too.
+    let is_awaited = |it: &Found| {
+        it.end.is_sealed && !it.is_closed && log.relation(it.end.head.entry) == Relation::Forgotten
+    };
+    if found.iter().any(is_awaited) { 2 * WAIT } else { WAIT }
 }
 
 pub fn next_step(found: &[Found], member: Member<'_>) -> Step {

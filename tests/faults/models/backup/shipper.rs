@@ -45,7 +45,7 @@ pub enum Step {
     Decide,
     Seal,
     Record,
-    /// The wait is over. It is long enough for all other steps.
+    /// The wait is over. It is long enough for all other steps, and for shorter waits.
     Timeout,
 }
 
@@ -98,7 +98,12 @@ impl Backups {
         let all = (0..state.shippers.len()).filter_map(|at| Some((at, self.next(state, at)?)));
         let (timeouts, others): (Vec<_>, Vec<_>) =
             all.partition(|(_, step)| *step == Step::Timeout);
-        if others.is_empty() { timeouts } else { others }
+        if !others.is_empty() {
+            return others;
+        }
+        let patience = |at: usize| succession::patience(&found(state), &self.view(state, at));
+        let shortest = timeouts.iter().map(|(at, _)| patience(*at)).min();
+        timeouts.into_iter().filter(|(at, _)| Some(patience(*at)) == shortest).collect()
     }
 
     fn next(&self, state: &State, at: usize) -> Option<Step> {
