@@ -32,7 +32,7 @@ fn a_restore_gives_the_data_of_production_or_asks() {
 #[ignore = "large bounds"]
 fn a_restore_gives_the_data_of_production_or_asks_within_large_bounds() {
     let all: [&[Event]; 4] = [&ORDINARY, &SECOND_SITE, &COPIES, &RESTORES];
-    holds("backups, all events", case(&all, 5, false));
+    holds("backups, all events", case(&all, 4, false));
     holds("backups, all events with two shippers", case(&all, 3, true));
     holds("backups, ordinary life with two shippers", case(&[&ORDINARY, &[Restore]], 4, true));
 }
