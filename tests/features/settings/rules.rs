@@ -19,7 +19,10 @@ fn optional(command: Command) -> Command {
     groups
         .into_iter()
         .fold(command, relax)
-        .mut_args(|arg| arg.required(false).requires(Resettable::<Id>::Reset))
+        .mut_args(|arg| {
+            let none = || Resettable::<Id>::Reset;
+            arg.required(false).required_unless_present(none()).requires(none())
+        })
         .mut_subcommands(optional)
 }
 
