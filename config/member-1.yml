@@ -9,6 +9,7 @@
 
 # Each member has its own name and addresses.
 name: member-1
+data-dir: member-1.etcd
 listen-peer-urls: http://127.0.0.1:2380
 initial-advertise-peer-urls: http://127.0.0.1:2380
 listen-client-urls: http://127.0.0.1:2379

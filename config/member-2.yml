@@ -2,6 +2,7 @@
 
 # Each member has its own name and addresses.
 name: member-2
+data-dir: member-2.etcd
 listen-peer-urls: http://127.0.0.1:22380
 initial-advertise-peer-urls: http://127.0.0.1:22380
 listen-client-urls: http://127.0.0.1:22379

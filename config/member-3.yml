@@ -2,6 +2,7 @@
 
 # Each member has its own name and addresses.
 name: member-3
+data-dir: member-3.etcd
 listen-peer-urls: http://127.0.0.1:32380
 initial-advertise-peer-urls: http://127.0.0.1:32380
 listen-client-urls: http://127.0.0.1:32379

@@ -12,8 +12,8 @@ listen-metrics-urls: http://127.0.0.1:2381
 # Adds a latency histogram for each gRPC method: some hundred more series.
 metrics: extensive
 
-# Requests slower than 100 ms are logged (in nanoseconds).
-warning-unary-request-duration: 100000000
+# Requests that take longer are logged.
+warning-unary-request-duration: 100ms
 
 # At 50 MB, a new file begins. Old files are compressed, and deleted after two weeks.
 log-outputs: [/var/log/quorate/quorate.log]

@@ -12,4 +12,4 @@ listen-client-urls: http://0.0.0.0:2379
 advertise-client-urls: http://10.0.0.1:2379
 
 # Keep eight hours of MVCC history, so that the backend does not grow until its quota.
-auto-compaction-retention: "8"
+auto-compaction-retention: 8h

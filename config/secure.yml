@@ -1,33 +1,45 @@
-# A member of a cluster of three machines, with mTLS everywhere. Clients and members present certificates
-# signed by the cluster's CAs.
+# This command writes such a file for each member, with the certificates that it names:
 #
-#   etcdctl --endpoints https://10.0.0.1:2379 --cacert ca.crt --cert user.crt --key user.key put k v
+#   quorate init --members m1=10.0.0.1,m2=10.0.0.2,m3=10.0.0.3 DIR
 #
-# The certificate of a member names its address (10.0.0.1). It has to be valid for servers and for clients,
-# because the member also dials other members. docs/operations/certificates.md explains its renewal.
+# A member of a cluster with mutual TLS on every port.
+# After a change, test this file with `quorate config check`. `quorate config show` lists all settings.
 
 name: m1
 data-dir: /var/lib/quorate
 
-listen-peer-urls: https://10.0.0.1:2380
-initial-advertise-peer-urls: https://10.0.0.1:2380
-initial-cluster: m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380
-initial-cluster-token: secure-cluster
-
 listen-client-urls: https://10.0.0.1:2379
 advertise-client-urls: https://10.0.0.1:2379
+listen-peer-urls: https://10.0.0.1:2380
+initial-advertise-peer-urls: https://10.0.0.1:2380
+# Metrics and health checks. This port asks for a client's certificate too.
+listen-metrics-urls: https://10.0.0.1:2381
 
+# These count only while the data directory is empty.
+initial-cluster: m1=https://10.0.0.1:2380,m2=https://10.0.0.2:2380,m3=https://10.0.0.3:2380
+initial-cluster-token: quorate-example
+initial-cluster-state: new
+
+# Older revisions are discarded, so that the history does not fill the quota.
+auto-compaction-retention: 8h
+quota-backend-bytes: 2GiB
+
+# Once authentication is on, the common name in a client's certificate is its user.
 client-transport-security:
-  cert-file: /etc/quorate/member.crt
-  key-file: /etc/quorate/member.key
+  cert-file: /etc/quorate/server.crt
+  key-file: /etc/quorate/server.key
   trusted-ca-file: /etc/quorate/ca.crt
-  # The common name of a certificate is the name of a user, once authentication is enabled.
   client-cert-auth: true
 
+# The peers have a CA of their own, so that no client can pose as a member.
 peer-transport-security:
-  cert-file: /etc/quorate/member.crt
-  key-file: /etc/quorate/member.key
+  cert-file: /etc/quorate/peer.crt
+  key-file: /etc/quorate/peer.key
   trusted-ca-file: /etc/quorate/peer-ca.crt
   client-cert-auth: true
-  # Other certificates of this CA are not accepted.
-  allowed-cn: [member]
+
+quorate:
+  # The metrics name the costliest users, addresses and prefixes. Any client with a certificate can read them.
+  metrics-top-clients: true
+  # Continuous backup, the same on all members.
+  # backup-to: s3://BUCKET/PREFIX?region=REGION

@@ -4,9 +4,7 @@
 #
 # With a configuration file, etcd's flags and variables are ignored. The keys are etcd's. Settings that etcd does
 # not have are in the section `quorate` near the end. Their flags and variables outrank this file.
-# Times are whole numbers of nanoseconds
-# (1000000 is a millisecond) unless the comment of the key says otherwise. An unknown key is skipped with a
-# warning in the log. In the section `quorate`, an unknown key is refused.
+# `quorate config check FILE` tests a file, and docs/configuration.md has the rules.
 
 # --- Member and storage ---------------------------------------------------------------------------
 
@@ -15,7 +13,7 @@ name: default
 
 # Directory for everything the member keeps. Empty: <name>.etcd in the working directory.
 # Risk: a member that starts with an empty or wrong directory is a new member.
-data-dir: ""
+data-dir: default.etcd
 
 # Separate directory for the WAL (write-ahead log). Every write waits for its fsync, so a dedicated disk is best.
 # Empty: member/wal below data-dir. Do not change it while there is data.
@@ -29,12 +27,12 @@ snapshot-count: 10000
 # A single-node cluster keeps at most 64 KiB. 0: the default.
 snapshot-catchup-entries: 5000
 
-# Milliseconds (not nanoseconds) between heartbeats: about the round trip between members.
-heartbeat-interval: 100
+# Time between heartbeats: about the round trip between members.
+heartbeat-interval: 100ms
 
-# Milliseconds (not nanoseconds) without a leader before an election; 5 heartbeats to 50000.
+# Time without a leader before an election; 5 heartbeats to 50s.
 # The same for all members. Less: false elections; more: a longer outage when a leader is lost.
-election-timeout: 1000
+election-timeout: 1s
 
 # Skip most of the first election wait after a start.
 initial-election-tick-advance: true
@@ -56,22 +54,22 @@ listen-client-http-urls: ""
 # Further addresses for metrics and health alone.
 listen-metrics-urls: ""
 
-# Raft snapshot files kept. 0: all. The key is deprecated: leave it out, or the log has a warning.
-max-snapshots: 5
+# Raft snapshot files kept. 0: all. The key is deprecated: it gives a warning.
+# max-snapshots: 5
 
 # WAL files kept. 0: all.
 max-wals: 5
 
 # Live bytes of the engine at which writes are refused with NOSPACE. To free space, delete keys and compact.
 # 0: the default (2 GiB). Less than 0: no limit. Risk: without a limit, the disk can fill up.
-quota-backend-bytes: 2147483648
+quota-backend-bytes: 2GiB
 
 # No effect: map and array are two ways in which etcd keeps the free pages of its file in memory.
 backend-bbolt-freelist-type: map
 
-# Nanoseconds until applied writes are committed to the engine. They are already durable in the WAL. 0: the
-# default (100 ms).
-backend-batch-interval: 100000000
+# Time until applied writes are committed to the engine. They are already durable in the WAL. 0: the
+# default.
+backend-batch-interval: 100ms
 
 # Writes after which the engine commits earlier. 0: the default.
 backend-batch-limit: 10000
@@ -84,19 +82,19 @@ memory-mlock: false
 max-txn-ops: 128
 
 # Bytes of a request. Raise it for large values. Risk: large requests delay the requests of others.
-max-request-bytes: 1572864
+max-request-bytes: 1536KiB
 
 # HTTP/2 streams in one connection of a client. This number, etcd's "no limit", stands for 16384.
 max-concurrent-streams: 4294967295
 
-# Nanoseconds: a client that pings more often is disconnected.
-grpc-keepalive-min-time: 5000000000
+# A client that pings more often is disconnected.
+grpc-keepalive-min-time: 5s
 
-# Nanoseconds of idleness after which a client is pinged (2 h). 0: never; dead connections then stay.
-grpc-keepalive-interval: 7200000000000
+# Idle time after which a client is pinged, at least 1s. 0: never; dead connections then stay.
+grpc-keepalive-interval: 2h
 
-# Nanoseconds to wait for the answer to a ping (20 s). 0: the connection is never closed for it.
-grpc-keepalive-timeout: 20000000000
+# Time to wait for the answer to a ping. 0: the connection is never closed for it.
+grpc-keepalive-timeout: 20s
 
 socket-options:
   # SO_REUSEPORT: several processes can share a port. Risk: two members on one port by mistake.
@@ -151,11 +149,11 @@ discovery-config:
   token: ""
   client:
     endpoints: []
-    # Nanoseconds to connect, to wait for an answer, between pings, and to wait for the answer to a ping.
-    dial-timeout: 2000000000
-    request-timeout: 5000000000
-    keepalive-time: 2000000000
-    keepalive-timeout: 6000000000
+    # Time to connect, to wait for an answer, between pings, and to wait for the answer to a ping.
+    dial-timeout: 2s
+    request-timeout: 5s
+    keepalive-time: 2s
+    keepalive-timeout: 6s
     # Bytes of a request and of an answer. 0: any.
     max-request-bytes: 0
     max-recv-bytes: 0
@@ -184,9 +182,9 @@ discovery-proxy: ""
 # The unit of auto-compaction-retention: periodic (time) or revision (a count).
 auto-compaction-mode: periodic
 
-# MVCC history to keep when compacting automatically, as text: "8" (hours), "30m", or with revision
-# "10000". "0": nothing is compacted, and history grows until the quota stops writes.
-auto-compaction-retention: "0"
+# MVCC history to keep when compacting automatically, such as 8h, or with revision
+# 10000. 0: nothing is compacted, and history grows until the quota stops writes.
+auto-compaction-retention: 0
 
 # --- Proxy ----------------------------------------------------------------------------------------
 
@@ -194,19 +192,19 @@ auto-compaction-retention: "0"
 # readonly for requests that change nothing. Only a start with an empty data-dir reads this key.
 proxy: "off"
 
-# Milliseconds for which an unreachable member gets no requests.
-proxy-failure-wait: 5000
+# Time for which an unreachable member gets no requests.
+proxy-failure-wait: 5s
 
-# Milliseconds between two look-ups of the members.
-proxy-refresh-interval: 30000
+# Time between two look-ups of the members.
+proxy-refresh-interval: 30s
 
-# Milliseconds to connect to a member.
-proxy-dial-timeout: 1000
+# Time to connect to a member.
+proxy-dial-timeout: 1s
 
-# Milliseconds for a write to a member. 0: no limit.
-proxy-write-timeout: 5000
+# Time for a write to a member. 0: no limit.
+proxy-write-timeout: 5s
 
-# Milliseconds for a read from a member. 0: no limit. Risk: any other value ends watches without events.
+# Time for a read from a member. 0: no limit. Risk: any other value ends watches without events.
 proxy-read-timeout: 0
 
 # --- Clients --------------------------------------------------------------------------------------
@@ -225,8 +223,8 @@ host-whitelist: "*"
 # Risk: a signed token cannot be revoked before its ttl (5m) is over.
 auth-token: simple
 
-# Seconds (not nanoseconds) after which an unused simple token ends. 0: the default.
-auth-token-ttl: 300
+# Time after which an unused simple token ends. 0: the default.
+auth-token-ttl: 5m
 
 # Cost of hashing a password, 4 to 31; each step doubles the CPU time.
 bcrypt-cost: 10
@@ -290,7 +288,7 @@ tls-max-version: ""
 # Cipher suites of TLS 1.2 by their names in Go. Weak suites are refused. []: all others.
 cipher-suites: []
 
-# Years (not nanoseconds) for which self-signed certificates are valid. They are not renewed:
+# Years for which self-signed certificates are valid. They are not renewed:
 # remove fixtures below data-dir and restart.
 self-signed-cert-validity: 1
 
@@ -323,11 +321,11 @@ enable-log-rotation: false
 # compress old files.
 log-rotation-config-json: '{"maxsize": 100, "maxage": 0, "maxbackups": 0, "localtime": false, "compress": false}'
 
-# Nanoseconds: an apply or a read that takes longer is logged and counted (100 ms).
-warning-apply-duration: 100000000
+# An apply or a read that takes longer is logged and counted.
+warning-apply-duration: 100ms
 
-# Nanoseconds: a request that takes longer is logged (300 ms). 0: the default.
-warning-unary-request-duration: 300000000
+# A request that takes longer is logged. 0: the default.
+warning-unary-request-duration: 300ms
 
 # Send spans of clients' calls to an OpenTelemetry collector, by OTLP over gRPC in clear text. They name keys, never values.
 enable-distributed-tracing: false
@@ -345,11 +343,11 @@ distributed-tracing-sampling-rate: 0
 # MVCC revisions that a compaction deletes in one batch. More: faster, but other requests wait longer.
 compaction-batch-limit: 1000
 
-# Nanoseconds between such batches (10 ms), and a tenth of it while another compaction waits. 0: the default.
-compaction-sleep-interval: 10000000
+# Time between such batches, and a tenth of it while another compaction waits. 0: the default.
+compaction-sleep-interval: 10ms
 
-# Nanoseconds between progress notifications to an idle watch that asked for them (10 min). 0: the default.
-watch-progress-notify-interval: 600000000000
+# Time between progress notifications to an idle watch that asked for them. 0: the default.
+watch-progress-notify-interval: 10m
 
 # Defragment at startup if this many MiB are free in the backend. 0: never. A start takes longer.
 bootstrap-defrag-threshold-megabytes: 0
@@ -366,15 +364,15 @@ force-new-cluster: false
 # Skip every fsync, also of the WAL. Risk: a crash of the machine loses acknowledged writes. For tests only.
 unsafe-no-fsync: false
 
-# Nanoseconds between comparisons of all members' data by the leader. 0: never. A member whose data differs
+# Time between comparisons of all members' data by the leader. 0: never. A member whose data differs
 # gets a CORRUPT alarm, which stops writes. Each comparison reads all data on all members.
 corrupt-check-time: 0
 # The same for the hashes that compactions make, which costs very little. It needs the feature gate
 # CompactHashCheck.
-compact-hash-check-time: 60000000000
-# Nanoseconds between two checks by the leader whether a downgrade is complete (5 s). 0: never. Then an operator has to
+compact-hash-check-time: 1m
+# Time between two checks by the leader whether a downgrade is complete. 0: never. Then an operator has to
 # end each downgrade: etcdctl downgrade cancel.
-downgrade-check-time: 5000000000
+downgrade-check-time: 5s
 
 # --- Settings that etcd does not have --------------------------------------------------------------
 
@@ -418,13 +416,13 @@ quorate:
   # Risk: with true, a late mount hides the repaired files. Set it only for the start after a move.
   auto-repair-unmounted: false
 
-  # Nanoseconds between scrubs (24 h), which read engine, WAL and snapshots and verify their checksums. 0: never.
+  # Time between scrubs, which read engine, WAL and snapshots and verify their checksums. 0: never.
   # Risk: without scrubs, damage is found only when the data is needed.
-  scrub-interval: 86400000000000
+  scrub-interval: 24h
 
-  # Nanoseconds between comparisons of keys, leases, users and members (1 h). They raise no alarm. 0: never.
+  # Time between comparisons of keys, leases, users and members. They raise no alarm. 0: never.
   # Risk: each comparison reads all keys.
-  compare-interval: 3600000000000
+  compare-interval: 1h
 
   # As a learner, ask to become a voter once this member has caught up.
   # Risk: do not set it on a member that is meant to stay a learner.
@@ -440,11 +438,11 @@ quorate:
 
   # Bytes of committed entries that are applied before this member's own WAL has synced them (docs/failover.md), at most
   # an eighth of memory-budget-bytes. Risk: with 0, the clients of a member with a slow disk wait for that disk.
-  apply-ahead-bytes: 67108864
+  apply-ahead-bytes: 64MiB
 
   # Bytes of disk space that are kept for deletes and compaction (docs/operations/space.md), at most a quarter of the
   # file system. NOSPACE is raised when no quorum has them. Risk: with 0, disks that fill stop their members.
-  disk-reserve-bytes: 67108864
+  disk-reserve-bytes: 64MiB
 
   # Defragment online, one member at a time, when much of the engine's file is free and stays so.
   # Risk: a defragmentation reads and writes all live data, at a time that you have not chosen.
@@ -476,7 +474,7 @@ quorate:
   backup-check-interval: 1h
   # Bytes a day that the checks download to verify checksums. 0: only names, sizes and the chain are checked.
   # Risk: with little, a changed byte goes unnoticed for long.
-  backup-check-bytes: 4294967296
+  backup-check-bytes: 4GiB
 
   # Serve the API of etcd 3.5 and older below /v2/. The same for all members. Its keys are kept either way.
   # Risk: it has users and roles of its own. Until these are set up, any client can read and write its keys.
@@ -494,8 +492,8 @@ quorate:
   # Refuse requests while the audit log cannot be written. false drops their lines and counts them.
   # Risk: a full or hanging disk then stops this member's writes and logins.
   audit-log-strict: false
-  # MiB at which the audit log is rotated.
-  audit-log-maxsize: 100
+  # Size at which the audit log is rotated.
+  audit-log-maxsize: 100MiB
   # Rotated audit logs that are kept. 0: all. Risk: with few, a busy client pushes older lines out.
   audit-log-maxbackup: 10
   # Days after which a rotated audit log is deleted. 0: no limit.
@@ -515,13 +513,13 @@ quorate:
   # A thread for each CPU raises read throughput. Risk: writes then have a higher latency, and take more CPU time.
   transport-threads: 0
 
-  # Nanoseconds after which the member ends a client's connection, give or take a tenth. 0: never. Clients
+  # Time after which the member ends a client's connection, give or take a tenth. 0: never. Clients
   # connect again, and so spread over the members. Risk: a short age costs many new connections.
   max-connection-age: 0
-  # Nanoseconds that open calls and watches then have to end. 0: as long as they need.
+  # Time that open calls and watches then have to end. 0: as long as they need.
   max-connection-age-grace: 0
 
-  # Bytes of memory for requests, replies, watch backlogs, proposals and caches; at least 67108864. 0: a quarter of the
+  # Bytes of memory for requests, replies, watch backlogs, proposals and caches; at least 64MiB. 0: a quarter of the
   # cgroup's limit or of RAM, at most 1 GiB. The index comes on top. When it is used up, requests wait (backpressure).
   # Risk: with little, lists and large writes wait longer.
   memory-budget-bytes: 0
@@ -553,3 +551,7 @@ quorate:
   # In a pod: the ConfigMap in which the members record that their cluster is founded. The Helm chart sets it.
   # Empty: none. Risk: a member without data waits while it cannot reach Kubernetes' API.
   founding-record: ""
+
+  # Name the costliest users, addresses and key prefixes in the metrics (docs/operations/monitoring.md).
+  # Risk: /metrics needs no login, so whoever reaches it reads these names.
+  metrics-top-clients: false

@@ -50,6 +50,7 @@ mod features {
     pub mod discovery;
     pub mod dns;
     pub mod http2;
+    pub mod init;
     pub mod inspect;
     pub mod intermediaries;
     pub mod limits;

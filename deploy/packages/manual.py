@@ -12,6 +12,9 @@ Command = namedtuple("Command", "call help")
 TOOLS = {
     "ctl": (1, ["ctl"]),
     "utl": (1, ["utl"]),
+    "config": (1, ["config"]),
+    "init": (1, ["init"]),
+    "cert": (1, ["cert"]),
     "rehearse": (1, ["rehearse"]),
     "bench": (1, ["bench"]),
     "gateway": (8, ["gateway", "start"]),

@@ -17,7 +17,7 @@ tests:
   - {series: 'etcd_disk_backend_commit_duration_seconds_count{instance="slow engine"}', values: '0+20x60'}
   - {series: 'quorate_applier_queue{instance="behind"}', values: '0x50 4000x10'}
   - {series: 'quorate_compaction_pending_since_timestamp_seconds{instance="slow compaction"}', values: '0x30 1800x30'}
-  - {series: 'quorate_db_live_bytes{instance="much data"}', values: '1000+20x60'}
+  - {series: 'quorate_db_live_bytes{instance="much data"}', values: '2000x60'}
   - {series: 'quorate_quota_live_bytes{instance="much data"}', values: '2147x60'}
   - {series: 'quorate_db_physical_bytes{instance="large files"}', values: '3800x60'}
   - {series: 'quorate_quota_physical_bytes{instance="large files"}', values: '4294x60'}
@@ -31,6 +31,18 @@ tests:
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="0.512"}', values: '0+50x60'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="1.024"}', values: '0+100x60'}
   - {series: 'etcd_server_request_duration_seconds_bucket{instance="slow", type="Put", le="+Inf"}', values: '0+100x60'}
+  - {series: 'quorate_request_duration_seconds_bucket{instance="slow lists", method="Range", le="0.512"}', values: '0+50x60'}
+  - {series: 'quorate_request_duration_seconds_bucket{instance="slow lists", method="Range", le="1.024"}', values: '0+100x60'}
+  - {series: 'quorate_request_duration_seconds_bucket{instance="slow lists", method="Range", le="+Inf"}', values: '0+100x60'}
+  # These three have grown for ten minutes, and would be full after twenty more.
+  - {series: 'quorate_db_live_bytes{instance="flood"}', values: '0x50 70+70x10'}
+  - {series: 'quorate_quota_live_bytes{instance="flood"}', values: '2100x60'}
+  - {series: 'quorate_db_physical_bytes{instance="growing files"}', values: '0x50 70+70x10'}
+  - {series: 'quorate_quota_physical_bytes{instance="growing files"}', values: '2100x60'}
+  - {series: 'quorate_disk_room_bytes{instance="neighbour"}', values: '30000000000x50 29000000000-1000000000x10'}
+  - {series: 'quorate_backup_enabled{job="b", instance="old pod"}', values: '1x30 stale'}
+  - {series: 'quorate_backup_enabled{job="b", instance="new pod"}', values: '_x31 0x30'}
+  - {series: 'quorate_backup_enabled{job="never", instance="without backup"}', values: '0x60'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="1.024"}', values: '0+50x60'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="4.096"}', values: '0+100x60'}
   - {series: 'quorate_admission_wait_seconds_bucket{instance="queued", queue="replies", le="+Inf"}', values: '0+100x60'}
@@ -81,6 +93,11 @@ tests:
     - {labels: '{alertname="QuorateCompactionBehind", instance="slow compaction"}', value: 1}
     - {labels: '{alertname="QuorateLiveBytesNearQuota", instance="much data"}', value: 1}
     - {labels: '{alertname="QuoratePhysicalBytesNearBound", instance="large files"}', value: 1}
+    - {labels: '{alertname="QuorateQuotaFullSoon", instance="flood"}', value: 1}
+    - {labels: '{alertname="QuorateQuotaFullSoon", instance="growing files"}', value: 1}
+    - {labels: '{alertname="QuorateDiskFullSoon", instance="neighbour"}', value: 1}
+    - {labels: '{alertname="QuorateBackupTurnedOff", instance="new pod"}', value: 1}
+    - {labels: '{alertname="QuorateAnswersSlowly", instance="slow lists"}', value: 1}
     - {labels: '{alertname="QuorateNoSpace", server_id="full"}', value: 1}
     - {labels: '{alertname="QuorateCorrupt", server_id="corrupt"}', value: 1}
     - {labels: '{alertname="QuorateMemberDamaged", instance="waits"}', value: 1}
@@ -131,6 +148,9 @@ tests:
   - {series: 'quorate_quota_live_bytes{instance="well"}', values: '2147x1440'}
   - {series: 'quorate_db_physical_bytes{instance="well"}', values: '2000+1x1440'}
   - {series: 'quorate_quota_physical_bytes{instance="well"}', values: '4294x1440'}
+  # One import takes a third of the quota. Then Kubernetes compacts every five minutes.
+  - {series: 'quorate_db_live_bytes{instance="also well"}', values: '100x99 800x100 800+100x4 800+100x4 800+100x4 800+100x4 800+100x4 800+100x4 800x1200'}
+  - {series: 'quorate_quota_live_bytes{instance="also well"}', values: '2147x1440'}
   - {series: 'quorate_db_live_bytes{instance="without limits"}', values: '9000x1440'}
   - {series: 'quorate_quota_live_bytes{instance="without limits"}', values: '-1x1440'}
   - {series: 'quorate_db_physical_bytes{instance="without limits"}', values: '9000x1440'}
@@ -184,6 +204,7 @@ tests:
   - expr: count by (alertname) (count_over_time(ALERTS{alertstate="pending"}[1d]))
     eval_time: 1d
     exp_samples:
+    - {labels: '{alertname="QuorateQuotaFullSoon"}', value: 1}
     - {labels: '{alertname="QuorateBatchesWait"}', value: 1}
     - {labels: '{alertname="QuorateApplyBehind"}', value: 1}
     - {labels: '{alertname="QuorateLogDiskHangs"}', value: 1}

@@ -1,7 +1,6 @@
 package tests
 
 import (
-	"crypto/tls"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -72,57 +71,60 @@ func TestVersionsAgree(t *testing.T) {
 
 func TestCertificatesSecureACluster(t *testing.T) {
 	t.Parallel()
-	creation, _, _ := strings.Cut(read("../../docs/operations/certificates.md"), "\n## Renewing")
-	blocks := regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(creation, -1)
-	if len(blocks) != 5 {
-		t.Fatalf("the page has %d blocks of commands, and this test runs 5", len(blocks))
-	}
 	dir := t.TempDir()
 	shell := func(script string) *process { return start(t, "-C", dir, "sh", "-euc", script) }
-	shell(blocks[0][1] + blocks[1][1] + blocks[2][1]).succeeds()
-	dir += "/pki"
-
-	// The certificates are as printed. The members get loopback addresses and temporary directories.
-	var clients, peers, moves []string
-	for i := range 3 {
-		ip := fmt.Sprint("10.0.0.", i+1)
-		clients, peers = append(clients, freeAddress()), append(peers, freeAddress())
-		moves = append(moves, ip+":2379", clients[i], ip+":2380", peers[i])
-		for _, kind := range []string{"server", "peer"} {
-			file := fmt.Sprintf("%s/m%d-%s", dir, i+1, kind)
-			if err := must(tls.LoadX509KeyPair(file+".crt", file+".key")).Leaf.VerifyHostname(ip); err != nil {
-				t.Fatal(err)
+	page := read("../../docs/operations/certificates.md")
+	block := func(words string) string {
+		for _, match := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(page, -1) {
+			if strings.Contains(match[1], words) {
+				return match[1]
 			}
 		}
+		t.Fatal("the page has no commands with ", words)
+		return ""
 	}
-	onLoopback := func(script string, more ...string) *process {
-		script = strings.NewReplacer(append(more, moves...)...).Replace(script)
-		if left := regexp.MustCompile(`10\.0\.0\.|\$IP|:23(79|80)\b|/var/lib`).FindString(script); left != "" {
-			t.Fatalf("%s is left in %s", left, script)
-		}
-		return shell(script)
+
+	// The members get loopback addresses.
+	port := func(address string) string { return address[strings.LastIndex(address, ":"):] }
+	var clients, peers, moves []string
+	for i := range 4 {
+		clients, peers = append(clients, freeAddress()), append(peers, freeAddress())
+		moves = append(moves, fmt.Sprint("10.0.0.", i+1), clients[i]+port(peers[i])+port(freeAddress()))
 	}
+	onLoopback := strings.NewReplacer(moves...).Replace
+	shell(onLoopback(block("quorate init"))).succeeds()
 	for i := range 3 {
-		onLoopback(blocks[3][1], "NAME=m1 IP=10.0.0.1\n", fmt.Sprintf("NAME=m%d\nexec ", i+1),
-			"$IP:2379", clients[i], "$IP:2380", peers[i], "/var/lib/quorate", t.TempDir())
+		shell(fmt.Sprintf("exec quorate --config-file cluster/members/m%d/quorate.yml", i+1))
 	}
 	works := func(p *process) bool {
 		eventually(t, "an exit", p.ended)
 		return p.command.ProcessState.Success()
 	}
-	eventually(t, "a healthy cluster", func() bool { return works(onLoopback(blocks[4][1])) })
-	if got := shell("ENDPOINTS=https://" + clients[0] + " CACERT=ca.crt CERT=app.crt KEY=app.key counter a").succeeds(); got != "1" {
+	const asRoot = ". cluster/clients/root/ctl.env\n"
+	eventually(t, "a healthy cluster", func() bool { return works(shell(asRoot + "quorate ctl endpoint health")) })
+	shell(block("auth enable")).succeeds()
+	steps := shell(onLoopback(block("client app"))).succeeds()
+	shell(block("renew")).succeeds()
+	shell(asRoot + strings.Join(regexp.MustCompile(`quorate ctl (user|role) .*`).FindAllString(steps, -1), "\n")).succeeds()
+
+	counter := "cd cluster/clients/app; ENDPOINTS=https://" + clients[0] + " CACERT=ca.crt CERT=client.crt KEY=client.key counter "
+	if got := shell(counter + "/app/a").succeeds(); got != "1" {
 		t.Fatal("the counter is ", got)
 	}
+	if works(shell(counter + "/other")) {
+		t.Error("app has written outside its prefix")
+	}
 
+	dir += "/cluster"
+	pair := func(stem string) string { return " --cert " + stem + ".crt --key " + stem + ".key" }
 	for _, c := range []struct {
 		address, flags string
 		admitted       bool
 	}{
-		{clients[0], "--cacert ca.crt --cert root.crt --key root.key", true},
-		{clients[0], "--cacert ca.crt", false},
-		{peers[0], "--cacert peer-ca.crt --cert m2-peer.crt --key m2-peer.key", true},
-		{peers[0], "--cacert peer-ca.crt --cert app.crt --key app.key", false},
+		{clients[0], "--cacert ca/ca.crt" + pair("clients/root/client"), true},
+		{clients[0], "--cacert ca/ca.crt", false},
+		{peers[0], "--cacert ca/peer-ca.crt" + pair("members/m2/peer"), true},
+		{peers[0], "--cacert ca/peer-ca.crt" + pair("clients/app/client"), false},
 	} {
 		if works(shell("curl -fsS "+c.flags+" https://"+c.address+"/version")) != c.admitted {
 			t.Errorf("want %+v", c)

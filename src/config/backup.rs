@@ -6,13 +6,14 @@ use quorate_flags::value::with_days;
 
 use super::Config;
 use super::error::ConfigError;
+use super::units::may_mean_months;
 
 /// `--backup-to`, and the settings that go with it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[doc(hidden)]
 pub struct Backup {
     pub to: String,
-    /// The durations are strings, so that a configuration file can say `7d` instead of nanoseconds.
+    /// The durations are strings, so that a flag can say `7d` too.
     pub interval_text: String,
     pub retention_text: String,
     pub public_key: String,
@@ -37,43 +38,39 @@ impl Default for Backup {
     }
 }
 
-impl Config {
-    /// Parses and checks the backup's durations.
-    pub(super) fn validate_backup(&mut self) -> Result<(), ConfigError> {
-        let refused = |flag, value: &str, what: &str| ConfigError::FlagValue {
-            flag,
-            value: value.to_owned(),
-            what: what.to_owned(),
-        };
-        let (interval, retention) = (&self.backup.interval_text, &self.backup.retention_text);
-        self.backup.interval = with_days(interval)
-            .filter(|it| (Duration::from_millis(10)..=Duration::from_hours(1)).contains(it))
-            .ok_or_else(|| {
-                refused("backup-interval", interval, "want 10ms to 1h, with its unit")
-            })?;
-        let check = &self.backup_check_interval_text;
-        self.backup_check_interval = with_days(check)
-            .filter(|it| (Duration::from_millis(100)..=Duration::from_hours(1)).contains(it))
-            .ok_or_else(|| {
-                refused("backup-check-interval", check, "want 100ms to 1h, with its unit")
-            })?;
-        let what =
-            "want at least 1s, with its unit, such as 36h, 7d, 4w or 1y; or 0 to delete nothing";
-        let kept = with_days(retention).filter(|it| it.is_zero() || it.as_secs() > 0);
-        let kept = kept.ok_or_else(|| refused("backup-retention", retention, what))?;
-        self.backup.retention = Some(kept).filter(|kept| !kept.is_zero());
-        // Keeping everything is safe, so the member need not refuse to start.
-        if self.backup.retention.take_if(|_| may_mean_months(retention)).is_some() {
-            self.warnings.push(format!("--backup-retention {retention} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
-        }
-        Ok(())
-    }
+fn refused(flag: &'static str, value: &str, what: &str) -> ConfigError {
+    ConfigError::FlagValue { flag, value: value.to_owned(), what: what.to_owned() }
 }
 
-/// Whether a duration has the unit `M`, or has `m` together with years.
-fn may_mean_months(text: &str) -> bool {
-    let mut units = text.split(|char: char| !char.is_alphabetic());
-    units.any(|unit| unit == "M" || (unit == "m" && text.contains(['y', 'Y'])))
+/// Parses an interval from `least` to an hour.
+fn within_an_hour(flag: &'static str, text: &str, least: u64) -> Result<Duration, ConfigError> {
+    let allowed = Duration::from_millis(least)..=Duration::from_hours(1);
+    let interval = with_days(text).filter(|it| allowed.contains(it));
+    interval.ok_or_else(|| refused(flag, text, &format!("want {least}ms to 1h, with its unit")))
+}
+
+pub(super) fn interval(config: &mut Config) -> Result<(), ConfigError> {
+    config.backup.interval = within_an_hour("backup-interval", &config.backup.interval_text, 10)?;
+    Ok(())
+}
+
+pub(super) fn check_interval(config: &mut Config) -> Result<(), ConfigError> {
+    let text = &config.backup_check_interval_text;
+    config.backup_check_interval = within_an_hour("backup-check-interval", text, 100)?;
+    Ok(())
+}
+
+pub(super) fn retention(config: &mut Config) -> Result<(), ConfigError> {
+    let text = &config.backup.retention_text;
+    let what = "want at least 1s, with its unit, such as 36h, 7d, 4w or 1y; or 0 to delete nothing";
+    let kept = with_days(text).filter(|it| it.is_zero() || it.as_secs() > 0);
+    let kept = kept.ok_or_else(|| refused("backup-retention", text, what))?;
+    config.backup.retention = Some(kept).filter(|kept| !kept.is_zero());
+    // Keeping everything is safe, so the member need not refuse to start.
+    if config.backup.retention.take_if(|_| may_mean_months(text)).is_some() {
+        config.warnings.push(format!("--backup-retention {text} may mean minutes or months, so nothing expires: give it in s, h, d, w or y, such as 180d"));
+    }
+    Ok(())
 }
 
 #[cfg(test)]
@@ -97,7 +94,7 @@ mod tests {
             assert_eq!(with_days(text), None, "{text}");
         }
         let mut config = Config::default();
-        config.validate_backup().unwrap();
+        [interval, check_interval, retention].iter().for_each(|rule| rule(&mut config).unwrap());
         assert_eq!(config, Config::default());
     }
 }

@@ -45,11 +45,13 @@ impl Default for Config {
             hold_cluster_version: false,
             limits_file: PathBuf::new(),
             member_list_without_login: false,
+            metrics_top_clients: false,
             proxy_allow_cert_common_name: false,
             recheck_watches: true,
             status_without_login: false,
             under_deployer: false,
             is_called_etcd: false,
+            reload: None,
             warnings: Vec::new(),
             audit: Audit::default(),
             wal_direct_io: true,
@@ -242,6 +244,7 @@ fn tracing() -> Tracing {
 fn given() -> Given {
     Given {
         config_file: String::new(),
+        help: false,
         version: false,
         data_dir: PathBuf::new(),
         wal_dir: PathBuf::new(),

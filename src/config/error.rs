@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use super::duration::GoDuration;
 use super::notice;
+use super::origin::Place;
 use super::yaml::YamlError;
 
 /// An error in flags, environment variables or the configuration file. Where etcd has the same
@@ -40,30 +41,21 @@ pub enum ConfigError {
     Yaml { path: PathBuf, source: Box<YamlError> },
     #[error("configuration file {}: want keys and values, found {found}", path.display())]
     NoMap { path: PathBuf, found: String },
-    #[error("configuration file {}: {key}: {what}", path.display())]
-    KeyValue { path: PathBuf, key: String, what: String },
-    #[error("configuration file {}: invalid {section}: want keys and values, found {found}", path.display())]
-    Section { path: PathBuf, section: String, found: String },
-    #[error("configuration file {}: unknown key {key} (known are {known})", path.display())]
-    UnknownOwnKey { path: PathBuf, key: String, known: String },
-    #[error("configuration file {}: {key} is set twice", path.display())]
-    Twice { path: PathBuf, key: String },
+    #[error("{place}: {what}")]
+    Key { place: Place, what: String },
+    /// Another error, whose setting is in the file.
+    #[error("{place}: {}", source.without_flag())]
+    At { place: Place, source: Box<ConfigError> },
     #[error("unexpected error setting up {key}: {what}")]
-    FileUrls { key: &'static str, what: String },
+    FileUrls { key: String, what: String },
 
     // Validation, in the order of the checks.
     #[error("--{flag} must not be negative (set to {value})")]
     Negative { flag: String, value: GoDuration },
-    /// No longer returned. The variant stays for programs that name it.
-    #[error("v2 proxy is deprecated, and --discovery-fallback can't be configured as \"proxy\"")]
-    FallbackProxy,
     #[error("invalid value {0:?} for discovery-fallback: want exit or proxy")]
     Fallback(String),
     #[error("unknown proxy mode {0:?} (must be one of: off, readonly, on)")]
     ProxyMode(String),
-    /// No longer returned. The variant stays for programs that name it.
-    #[error("--logger=capnslog is removed in v3.5")]
-    Capnslog,
     #[error("unknown logger option {0:?}")]
     Logger(String),
     #[error("multi logoutput for \"default\" is not supported yet")]
@@ -90,8 +82,8 @@ pub enum ConfigError {
     LogFormat(String),
     #[error("unrecognized level: {0:?}")]
     LogLevel(String),
-    #[error("expected IP in URL for binding ({0})")]
-    BindName(String),
+    #[error("expected IP in URL for binding ({url})")]
+    BindName { flag: &'static str, url: String },
     #[error(
         "--initial-advertise-peer-urls {urls:?} must be \"host:port\" (unexpected empty host ({url}))"
     )]
@@ -154,8 +146,8 @@ pub enum ConfigError {
     PersistWithoutCheckpoint,
     #[error("--compact-hash-check-time must be >0 (set to {0})")]
     CompactHashTime(GoDuration),
-    #[error("unexpected TLS version {0:?} (must be one of: TLS1.2, TLS1.3)")]
-    TlsVersion(String),
+    #[error("unexpected TLS version {version:?} (must be one of: TLS1.2, TLS1.3)")]
+    TlsVersion { flag: &'static str, version: String },
     #[error("min version ({min}) is greater than max version ({max})")]
     TlsOrder { min: String, max: String },
     #[error("cipher suites cannot be configured when only TLS1.3 is enabled")]
@@ -172,9 +164,6 @@ pub enum ConfigError {
     Retention(String),
     #[error("auth: invalid auth options: --auth-token: {0}")]
     AuthToken(String),
-    /// No longer returned. The variant stays for programs that name it.
-    #[error("--{flag} must be >0 (set to {value})")]
-    NotPositive { flag: &'static str, value: i64 },
     #[error("--{flag} must name at least one URL")]
     NoUrls { flag: &'static str },
     #[error("unknown engine {name:?} (supported are {})", engine_built_in::names())]
@@ -237,6 +226,88 @@ pub enum Telling {
 }
 
 impl ConfigError {
+    /// The flags whose values may have caused the error, the likeliest first.
+    pub fn flags(&self) -> Vec<&str> {
+        use ConfigError::*;
+        let one = match self {
+            FlagValue { flag, .. } | BindName { flag, .. } | TlsVersion { flag, .. } => *flag,
+            ZeroTick(flag) | NoUrls { flag } => *flag,
+            Negative { flag, .. } => flag.as_str(),
+            Fallback(_) => "discovery-fallback",
+            ProxyMode(_) => "proxy",
+            Logger(_) => "logger",
+            DefaultOutputNotAlone | JournalNotAlone(_) | EmptyOutput => "log-outputs",
+            RotationOutput => "enable-log-rotation",
+            RotationSyntax(_) | RotationValue(_) | RotationEnd(_) => "log-rotation-config-json",
+            LogFormat(_) => "log-format",
+            LogLevel(_) => "log-level",
+            AdvertisePeerHost { .. } => "initial-advertise-peer-urls",
+            AdvertiseClientHost { .. } | NoAdvertise => "advertise-client-urls",
+            ClusterState(_) | DiscoveryWhenJoining => "initial-cluster-state",
+            DiscoveryService(_) | DiscoveryServiceWithoutV2 => "discovery-service",
+            TransportThreads(_) => "transport-threads",
+            NoCompactionMode | CompactionMode(_) => "auto-compaction-mode",
+            SamplingNegative | SamplingTooHigh => "distributed-tracing-sampling-rate",
+            PersistWithoutCheckpoint => "feature-gates",
+            CompactHashTime(_) => "compact-hash-check-time",
+            TlsOrder { .. } => "tls-max-version",
+            CiphersWithTls13 => "cipher-suites",
+            SharedClientUrl(_) => "listen-client-http-urls",
+            Retention(_) => "auto-compaction-retention",
+            AuthToken(_) => "auth-token",
+            Engine { .. } => "engine",
+            EngineOption(_) => "engine-options",
+            InitialCluster(_) | NoInitialCluster | DuplicateUrl(_) | NoLocalName(_) => {
+                "initial-cluster"
+            }
+            ManyBootstraps | ManyBootstrapsV2 => {
+                return vec!["initial-cluster", "discovery-srv", "discovery-endpoints"];
+            }
+            DiscoveryPair | DiscoveryEmpty => {
+                return vec!["discovery-endpoints", "discovery-token"];
+            }
+            ElectionTooShort { .. } | ElectionTooLong { .. } => {
+                return vec!["election-timeout", "heartbeat-interval"];
+            }
+            NotAdvertised { .. } | NotInCluster { .. } | Resolve { .. } => {
+                return vec!["initial-advertise-peer-urls", "initial-cluster"];
+            }
+            UnknownFlag(_)
+            | NoValue(_)
+            | Syntax(_)
+            | FlagBool { .. }
+            | Positional(_)
+            | Shadowed(_)
+            | VariableValue { .. }
+            | ReadFile { .. }
+            | Yaml { .. }
+            | NoMap { .. }
+            | Key { .. }
+            | At { .. }
+            | FileUrls { .. } => return Vec::new(),
+        };
+        vec![one]
+    }
+
+    /// Splits the message into the place in the file, if it has one, and the rest.
+    pub fn into_parts(self) -> (Option<Place>, String) {
+        match self {
+            ConfigError::Key { place, what } => (Some(place), what),
+            ConfigError::At { place, source } => (Some(place), source.without_flag()),
+            other => (None, other.to_string()),
+        }
+    }
+
+    /// The message after a key, which must not blame a flag.
+    fn without_flag(&self) -> String {
+        match self {
+            ConfigError::FlagValue { value, what, .. } => {
+                format!("invalid value {value:?}: {what}")
+            }
+            other => other.to_string(),
+        }
+    }
+
     /// How the process reports the error.
     pub fn telling(&self) -> Telling {
         match self {
@@ -246,6 +317,9 @@ impl ConfigError {
             | ConfigError::FlagValue { .. }
             | ConfigError::FlagBool { .. } => Telling::Usage,
             ConfigError::FileUrls { .. } => Telling::Plain,
+            ConfigError::At { source, .. } if source.telling() != Telling::Usage => {
+                source.telling()
+            }
             ConfigError::Shadowed(_) => Telling::Fatal,
             ConfigError::LogLevel(_) => Telling::Panic,
             _ => Telling::Verify,

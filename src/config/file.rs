@@ -1,105 +1,280 @@
-//! Parses the YAML (or JSON) configuration file, as leniently as etcd does.
+//! Reads the YAML (or JSON) configuration file.
 //!
-//! Unknown keys are logged and skipped, because the file may be for another release. Quorate's own
-//! settings go at the top level or in a `quorate` section. In that section, an unknown key is an
-//! error.
+//! A file that works with etcd has to work here. So a slip in one of etcd's keys has the effect that
+//! it has in etcd, and gives a warning. The same slip in one of Quorate's own keys is an error.
+//! These stand at the top level, or in the section `quorate`.
 
-use std::collections::BTreeSet;
-use std::fs;
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::Read;
 use std::path::Path;
+use std::time::Duration;
 
-use serde_json::{Map, Value};
+use serde_json::Value;
 
 use super::error::ConfigError;
-use super::flags::{BUMP_AMOUNT, FILE_ONLY, FLAGS, Flag, Group};
+use super::flags::BUMP_AMOUNT;
+use super::keys::{self, OWN_SECTION, Setting};
 use super::load::{Sources, set_negative};
 use super::notice::Notice;
+use super::origin::{Origin, Place};
 use super::renamed::{self, Form};
-use super::slot::{Refusal, Slot};
-use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, deployer, hold, yaml};
+use super::slot::{self, Refusal, Slot};
+use super::units::Unit;
+use super::yaml::{self, Entry, Node, Shape, YamlError};
+use super::{Config, DEFAULT_NAME, DEFAULT_PEER_URL, ProxyMode, deployer, hold};
 
-/// The section that may only contain Quorate's own keys.
-const OWN_SECTION: &str = "quorate";
+const FILE_BYTES_MAX: u64 = 4 << 20;
 
-/// A key and its value. The key is a dotted path that includes its sections.
-struct Entry<'a> {
-    key: String,
-    value: &'a Value,
-}
-
-/// Reads the file at `path`, and applies its settings to `config`.
+/// Reads the file at `path`, and applies its settings to `config`. The errors of single keys go to
+/// `sources`.
 pub(super) fn read(
     path: &Path,
     config: &mut Config,
     sources: &mut Sources,
 ) -> Result<(), ConfigError> {
-    let bytes =
-        fs::read(path).map_err(|source| ConfigError::ReadFile { path: path.to_owned(), source })?;
-    let text = yaml::decode(&bytes)
-        .map_err(|source| ConfigError::Yaml { path: path.to_owned(), source: Box::new(source) })?;
-    parse(path, &text, config, sources)
-}
-
-/// Applies the settings in `text` to `config`. `path` is only used in messages.
-pub(super) fn parse(
-    path: &Path,
-    text: &str,
-    config: &mut Config,
-    sources: &mut Sources,
-) -> Result<(), ConfigError> {
-    let document = document(path, text)?;
-    let mut entries = Vec::new();
-    flatten(path, "", &document, &mut entries)?;
-    let mut seen = BTreeSet::new();
-    for Entry { key, value } in entries {
-        let Some(setting) = find(&key) else {
-            if let Some(own) = own_key(&key) {
-                return Err(ConfigError::UnknownOwnKey {
-                    path: path.to_owned(),
-                    key: own.to_owned(),
-                    known: own_keys().collect::<Vec<_>>().join(", "),
-                });
-            }
-            match renamed::find(&key.to_ascii_lowercase()) {
-                Some(old) => sources.renamed.record_old(old, Form::Key, value.clone()),
-                None => sources.notices.push(Notice::KeyUnknown { key }),
-            }
-            continue;
-        };
-        if !seen.insert(setting.key) {
-            return Err(ConfigError::Twice { path: path.to_owned(), key: setting.key.to_owned() });
-        }
-        let mut slot = (setting.slot)(config);
-        let is_urls = matches!(slot, Slot::Urls(_));
-        match slot.set_value(value) {
-            Ok(()) => {}
-            Err(Refusal::Form(what)) if is_urls && value.is_string() => {
-                // etcd's message names the wrong key here. We repeat the mistake, because people
-                // search for etcd's text.
-                let key = match setting.key {
-                    "advertise-client-urls" => "advertise-peer-urls",
-                    key => key,
-                };
-                return Err(ConfigError::FileUrls { key, what });
-            }
-            Err(Refusal::Form(what)) => {
-                let (path, key) = (path.to_owned(), setting.key.to_owned());
-                return Err(ConfigError::KeyValue { path, key, what });
-            }
-            Err(Refusal::Negative(value)) => set_negative(setting.key, &mut slot, value)?,
-        }
-        if let Some(flag) = setting.flag {
-            // A key without a value must not open the console to the network, end the hold,
-            // override the defaults of `--under-deployer`, or keep the revision after a recovery.
-            let needs_value = ["enable-console", hold::FLAG, deployer::REPAIR_EMPTY, BUMP_AMOUNT];
-            if !needs_value.contains(&flag) || !value.is_null() {
-                sources.set.insert(flag);
-            }
-            sources.renamed.record_new(flag, value);
-        }
+    let unreadable = |source| ConfigError::ReadFile { path: path.to_owned(), source };
+    let mut bytes = Vec::new();
+    let file = File::open(path).map_err(unreadable)?;
+    if file.take(FILE_BYTES_MAX + 1).read_to_end(&mut bytes).map_err(unreadable)? as u64
+        > FILE_BYTES_MAX
+    {
+        return Err(unreadable(std::io::Error::other("it is larger than 4 MiB")));
+    }
+    let no_yaml = |it: YamlError| ConfigError::Yaml { path: path.to_owned(), source: Box::new(it) };
+    let documents = yaml::documents(&yaml::decode(&bytes).map_err(no_yaml)?).map_err(no_yaml)?;
+    let Some((first, later)) = documents.split_first() else { return Ok(()) };
+    if !is_map(first) {
+        return Err(ConfigError::NoMap { path: path.to_owned(), found: first.value().to_string() });
+    }
+    let mut reader = Reader { path, config, sources, own_lines: BTreeMap::new() };
+    reader.section("", first);
+    for entry in later.iter().flat_map(Node::entries) {
+        let is_own = keys::meant(&entry.key).is_some_and(|meant| meant.is_own);
+        let what = "it is in a second document, which is not read: remove the `---` above it";
+        reader.slip(is_own, reader.place(&entry.key, entry), what.to_owned());
     }
     settle(config);
     Ok(())
+}
+
+fn is_map(node: &Node) -> bool {
+    matches!(node.shape, Shape::Map(_) | Shape::Scalar(Value::Null, _))
+}
+
+struct Reader<'a> {
+    path: &'a Path,
+    config: &'a mut Config,
+    sources: &'a mut Sources,
+    /// The lines of Quorate's own keys, each of which may stand in two places.
+    own_lines: BTreeMap<&'static str, usize>,
+}
+
+impl Reader<'_> {
+    fn place(&self, key: &str, entry: &Entry) -> Place {
+        Place { path: self.path.to_owned(), line: entry.line, key: key.to_owned() }
+    }
+
+    fn refuse(&mut self, place: Place, what: String) {
+        self.sources.faults.push(ConfigError::Key { place, what });
+    }
+
+    /// Reports something that etcd lets pass.
+    fn slip(&mut self, is_own: bool, place: Place, what: String) {
+        match is_own {
+            true => self.refuse(place, what),
+            false => self.sources.notices.push(Notice::KeyDoubtful { place, what }),
+        }
+    }
+
+    fn section(&mut self, prefix: &str, map: &Node) {
+        // Of repeated keys, etcd takes the last one that is spelled in lower case.
+        let mut winners = BTreeMap::<String, &Entry>::new();
+        for entry in map.entries() {
+            let lower = entry.key.to_ascii_lowercase();
+            if entry.key == lower || winners.get(&lower).is_none_or(|it| it.key != lower) {
+                winners.insert(lower, entry);
+            }
+        }
+        for entry in map.entries() {
+            let key = format!("{prefix}{}", entry.key);
+            let (place, winner) =
+                (self.place(&key, entry), winners[&entry.key.to_ascii_lowercase()]);
+            let setting = keys::find(&key);
+            let is_own =
+                key.eq_ignore_ascii_case(OWN_SECTION) || setting.is_some_and(Setting::is_own);
+            if !std::ptr::eq(entry, winner) {
+                let line = winner.line;
+                let what =
+                    format!("it is repeated in line {line}, which replaces this one: keep one");
+                self.slip(is_own, place.clone(), what);
+                // The keys of a repeated section may have faults of their own.
+                if !is_own || setting.is_some() {
+                    continue;
+                }
+            }
+            match setting {
+                Some(setting) => self.setting(setting, place, &entry.value),
+                None if !keys::is_section(&key) => self.unknown(place, &entry.value),
+                None if is_map(&entry.value) => self.section(&format!("{key}."), &entry.value),
+                None => {
+                    let found = entry.value.value();
+                    self.refuse(place, format!("want keys and values below it, found {found}"));
+                }
+            }
+        }
+    }
+
+    fn unknown(&mut self, place: Place, value: &Node) {
+        if let Some(old) = renamed::find(&place.key.to_ascii_lowercase()) {
+            self.sources.record_old(old, Form::Key, value.value(), Origin::File(place));
+            return;
+        }
+        let mut meant = keys::meant(&place.key);
+        // A map with an anchor holds keys for another place.
+        if meant.is_none() && !value.has_anchor {
+            let mut inner = value.entries().iter().map(|it| format!("{}.{}", place.key, it.key));
+            meant = inner.find_map(|key| keys::meant(&key).filter(|it| it.is_own));
+        }
+        let what = match (meant, keys::in_own_section(&place.key).is_some()) {
+            (Some(meant), _) if meant.key == OWN_SECTION => {
+                format!("unknown key; the section is {OWN_SECTION}, at the top level")
+            }
+            (Some(meant), is_inside) if meant.is_own => {
+                let wherein = if is_inside { "" } else { ", in the section quorate" };
+                format!("unknown key; the key is {}{wherein}", meant.key)
+            }
+            (Some(meant), true) => {
+                format!("unknown key; the key is {}, outside this section", meant.key)
+            }
+            (None, true) => {
+                "unknown key; `quorate --help` lists those of this section last".to_owned()
+            }
+            (meant, false) => {
+                let meant = meant.map(|it| it.key);
+                return self.sources.notices.push(Notice::KeyUnknown { place, meant });
+            }
+        };
+        self.refuse(place, what);
+    }
+
+    fn setting(&mut self, setting: Setting, place: Place, node: &Node) {
+        if setting.is_own()
+            && let Some(line) = self.own_lines.insert(setting.key, place.line)
+        {
+            return self.refuse(place, format!("it is set twice, also in line {line}: keep one"));
+        }
+        let mut slot = (setting.slot)(self.config);
+        let unit = setting.unit(&slot);
+        let set = as_meant(node, &slot, unit).and_then(|value| slot.set_value(&value));
+        let is_urls = matches!(slot, Slot::Urls(_)) && node.value().is_string();
+        let doubt = doubt(setting, node, &slot, unit);
+        match set {
+            Ok(()) => {
+                doubt.into_iter().for_each(|it| self.slip(setting.is_own(), place.clone(), it))
+            }
+            Err(Refusal::Form(what)) if is_urls => {
+                // etcd's message names the wrong key here. We repeat the mistake, because people
+                // search for etcd's text.
+                let key = setting.key.replace("advertise-client", "advertise-peer");
+                let source = Box::new(ConfigError::FileUrls { key, what });
+                return self.sources.faults.push(ConfigError::At { place, source });
+            }
+            Err(Refusal::Form(what)) => return self.refuse(place, what),
+            Err(Refusal::Negative(value)) => {
+                let set = set_negative(setting.name(), &mut slot, value);
+                self.sources.faults.extend(set.err());
+            }
+        }
+        // A key without a value must not open the console to the network, end the hold, override
+        // the defaults of `--under-deployer`, or keep the revision after a recovery.
+        let needs_value = ["enable-console", hold::FLAG, deployer::REPAIR_EMPTY, BUMP_AMOUNT];
+        let (name, value) = (setting.name(), node.value());
+        if !needs_value.contains(&name) || !value.is_null() {
+            self.sources.set.insert(name);
+            self.sources.origins.insert(name, Origin::File(place));
+        }
+        self.sources.renamed.record_new(name, &value);
+    }
+}
+
+/// Returns the value for `slot`, with its unit converted. Refuses a text that YAML has changed.
+fn as_meant(node: &Node, slot: &Slot<'_>, unit: Option<Unit>) -> Result<Value, Refusal> {
+    match (&node.shape, slot, unit) {
+        (Shape::Scalar(Value::String(text), _), _, Some(unit)) => {
+            return Ok(unit.read(text)?.into());
+        }
+        // YAML reads `on` and `off` as booleans.
+        (Shape::Scalar(_, typed), Slot::Choice(_, words), _) if words.contains(&&**typed) => {
+            return Ok(typed.as_str().into());
+        }
+        (Shape::Scalar(..), Slot::Text(_) | Slot::Path(_) | Slot::Set(_), _) => unchanged(node)?,
+        (Shape::List(items), Slot::List(_) | Slot::UniqueList(_), _) => {
+            items.iter().try_for_each(unchanged)?;
+        }
+        (Shape::Map(entries), Slot::Options(_), _) => return engine_options(entries),
+        _ => {}
+    }
+    Ok(node.value())
+}
+
+fn unchanged(node: &Node) -> Result<(), Refusal> {
+    let Shape::Scalar(value @ (Value::Bool(_) | Value::Number(_)), typed) = &node.shape else {
+        return Ok(());
+    };
+    match slot::text(value)? {
+        read if read == *typed => Ok(()),
+        read => Err(format!("YAML reads {typed} as {read}: quote it, as in \"{typed}\"").into()),
+    }
+}
+
+fn engine_options(entries: &[Entry]) -> Result<Value, Refusal> {
+    let mut options = serde_json::Map::new();
+    for Entry { key, value, .. } in entries {
+        let value = match (value.value(), Unit::of_number(key)) {
+            (Value::String(text), Some(unit)) if text.parse::<u64>().is_err() => {
+                unit.read(&text).map_err(|what| format!("{key}: {what}"))?.into()
+            }
+            (value, _) => value,
+        };
+        if options.insert(key.clone(), value).is_some() {
+            return Err(format!("{key} is set twice: keep one").into());
+        }
+    }
+    Ok(options.into())
+}
+
+/// Says why the number that is now in `slot` is hardly what its author meant.
+fn doubt(setting: Setting, node: &Node, slot: &Slot<'_>, unit: Option<Unit>) -> Option<String> {
+    let Shape::Scalar(value, typed) = &node.shape else { return None };
+    if typed.starts_with('0') && typed.parse::<u64>().is_ok_and(|it| value.is_u64() && *value != it)
+    {
+        return Some(format!(
+            "YAML reads {typed} as the octal number {value}: remove the leading 0"
+        ));
+    }
+    let time = match slot {
+        Slot::Duration(time) if !time.is_zero() && !value.is_null() => **time,
+        _ => {
+            let unit = unit.filter(|it| it.is_time() && value.as_u64() >= Some(1_000_000_000))?;
+            return Some(format!("{typed} counts {}: add a unit, as in 5s", unit.name()));
+        }
+    };
+    let mut defaults = Config::default();
+    let is_brief = matches!((setting.slot)(&mut defaults), Slot::Duration(default)
+        if !default.is_zero() && default.as_secs() == 0);
+    let least = Duration::from_millis(match (setting.is_own(), is_brief) {
+        (true, _) => 1000,
+        (false, false) => 100,
+        (false, true) => 1,
+    });
+    let shown = Unit::Nanoseconds.write(time.as_nanos() as i128);
+    match value.is_string() {
+        true => (time < least / 100).then(|| format!("{shown} is too short to be meant")),
+        false => (time < least).then(|| {
+            format!("{typed} counts nanoseconds, so it is only {shown}: add a unit, as in {typed}s")
+        }),
+    }
 }
 
 /// Normalises the values that mean something different in a file than on the command line.
@@ -113,115 +288,10 @@ fn settle(config: &mut Config) {
     if config.given.initial_cluster_state.is_empty() {
         config.given.initial_cluster_state = "new".to_owned();
     }
-    // YAML reads `off` without quotes as false.
     if ["", "false"].contains(&&*config.given.proxy) {
         config.given.proxy = ProxyMode::Off.name().to_owned();
     }
     if config.tls.self_signed_validity_years == 0 {
         config.tls.self_signed_validity_years = 1;
     }
-}
-
-/// Parses the document as a map. An empty document is an empty map.
-fn document(path: &Path, text: &str) -> Result<Map<String, Value>, ConfigError> {
-    let document = yaml::parse(text)
-        .map_err(|source| ConfigError::Yaml { path: path.to_owned(), source: Box::new(source) })?;
-    match document {
-        Value::Null => Ok(Map::new()),
-        Value::Object(map) => Ok(map),
-        other => Err(ConfigError::NoMap { path: path.to_owned(), found: other.to_string() }),
-    }
-}
-
-/// Appends the keys of `map` and of its nested sections to `entries`. A key that differs from a
-/// setting's name only in case is skipped if the exact key is present too.
-fn flatten<'a>(
-    path: &Path,
-    prefix: &str,
-    map: &'a Map<String, Value>,
-    entries: &mut Vec<Entry<'a>>,
-) -> Result<(), ConfigError> {
-    for (name, value) in map {
-        let key = format!("{prefix}{name}");
-        if !is_section(&key) {
-            // If a key has two spellings, etcd's decoder takes the exact spelling.
-            let exact = find(&key).filter(|s| s.key != key).map(|s| s.key);
-            let shadowed = exact
-                .and_then(|key| key.strip_prefix(prefix))
-                .is_some_and(|name| map.contains_key(name));
-            if !shadowed {
-                entries.push(Entry { key, value });
-            }
-            continue;
-        }
-        match value {
-            Value::Null => {}
-            Value::Object(inner) => flatten(path, &format!("{key}."), inner, entries)?,
-            _ => {
-                return Err(ConfigError::Section {
-                    path: path.to_owned(),
-                    section: key,
-                    found: value.to_string(),
-                });
-            }
-        }
-    }
-    Ok(())
-}
-
-/// The setting that a key refers to.
-struct Setting {
-    /// The key in its exact spelling.
-    key: &'static str,
-    flag: Option<&'static str>,
-    slot: fn(&mut Config) -> Slot<'_>,
-}
-
-/// Looks up the setting for `key`, ignoring case.
-fn find(key: &str) -> Option<Setting> {
-    let own = own_key(key);
-    if own.is_some_and(|own| !own_keys().any(|known| known.eq_ignore_ascii_case(own))) {
-        return None;
-    }
-    let key = own.unwrap_or(key);
-    let of_flag = |flag: &'static Flag| {
-        flag.key().map(|key| Setting { key, flag: Some(flag.name), slot: flag.slot })
-    };
-    let of_file =
-        FILE_ONLY.iter().map(|only| Setting { key: only.key, flag: None, slot: only.slot });
-    FLAGS.iter().filter_map(of_flag).chain(of_file).find(|s| s.key.eq_ignore_ascii_case(key))
-}
-
-/// Strips the `quorate` section from `key`. Returns `None` if the key is not in that section.
-fn own_key(key: &str) -> Option<&str> {
-    let (section, own) = key.split_once('.')?;
-    section.eq_ignore_ascii_case(OWN_SECTION).then_some(own)
-}
-
-/// Returns the keys that are allowed in the `quorate` section.
-fn own_keys() -> impl Iterator<Item = &'static str> {
-    FLAGS.iter().filter(|flag| flag.group == Group::Own).filter_map(Flag::key)
-}
-
-/// Whether `key` is the name of a section, whatever its case.
-fn is_section(key: &str) -> bool {
-    let begins = |setting: &str| {
-        setting.len() > key.len()
-            && setting.as_bytes()[key.len()] == b'.'
-            && setting.as_bytes()[..key.len()].eq_ignore_ascii_case(key.as_bytes())
-    };
-    key.eq_ignore_ascii_case(OWN_SECTION)
-        || FLAGS.iter().filter_map(Flag::key).any(begins)
-        || FILE_ONLY.iter().any(|only| begins(only.key))
-}
-
-/// Returns the keys in a file's text as dotted paths, spelled as in the file.
-///
-/// # Errors
-/// If the text is not a map in YAML, or the value of a section is not a map.
-pub fn keys(path: &Path, text: &str) -> Result<Vec<String>, ConfigError> {
-    let document = document(path, text)?;
-    let mut entries = Vec::new();
-    flatten(path, "", &document, &mut entries)?;
-    Ok(entries.into_iter().map(|entry| entry.key).collect())
 }

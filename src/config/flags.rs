@@ -84,19 +84,6 @@ impl Flag {
         }
     }
 
-    /// Returns the unit of the flag's number as a suffix for error messages, such as " of bytes".
-    pub fn unit(&self) -> &'static str {
-        match self.name {
-            "heartbeat-interval" | "election-timeout" => " of milliseconds",
-            name if name.starts_with("proxy-") => " of milliseconds",
-            "auth-token-ttl" => " of seconds",
-            "self-signed-cert-validity" => " of years",
-            name if name.ends_with("-megabytes") => " of megabytes",
-            name if name.ends_with("-bytes") => " of bytes",
-            _ => "",
-        }
-    }
-
     /// Whether the value must not be shown.
     pub fn is_secret(&self) -> bool {
         // The backup flags are rejected if they contain a secret, but their values are logged
@@ -250,8 +237,8 @@ pub const FLAGS: &[Flag] = &[
     flag("wal-dir", Group::Member, Key::Same, |c| Slot::Path(&mut c.given.wal_dir), "Separate directory for the WAL (write-ahead log). Every write waits for its fsync, so a dedicated disk is best. Empty: member/wal in the data directory."),
     flag("snapshot-count", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.snapshot_count), "Applied entries between two raft snapshots on disk; 0 stands for the default."),
     flag("snapshot-catchup-entries", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.snapshot_catchup_entries), "Raft log entries kept in memory for slow followers; 0 stands for the default."),
-    flag("heartbeat-interval", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.heartbeat_ms), "Time between raft heartbeats, in milliseconds (also in a configuration file)."),
-    flag("election-timeout", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.election_ms), "Time without a leader before an election, in milliseconds (also in a configuration file); at least 5 heartbeats, at most 50000."),
+    flag("heartbeat-interval", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.heartbeat_ms), "Time between raft heartbeats, in milliseconds."),
+    flag("election-timeout", Group::Member, Key::Same, |c| Slot::Uint(&mut c.raft.election_ms), "Time without a leader before an election, in milliseconds; at least 5 heartbeats, at most 50000."),
     flag("initial-election-tick-advance", Group::Member, Key::Same, |c| Slot::Bool(&mut c.raft.initial_election_tick_advance), "Skip most of the first election wait after a start."),
     flag("pre-vote", Group::Member, Key::Same, |c| Slot::Bool(&mut c.raft.pre_vote), "Run raft's pre-vote phase, so that a member that was partitioned does not disrupt the cluster when it returns."),
     flag("listen-peer-urls", Group::Member, Key::Same, |c| Slot::Urls(&mut c.listen.peer_urls), "URLs to listen on for other members."),
@@ -269,7 +256,7 @@ pub const FLAGS: &[Flag] = &[
     flag("max-request-bytes", Group::Member, Key::Same, |c| Slot::Uint(&mut c.limits.max_request_bytes), "Maximum size of a request that goes through raft, in bytes. Raise it for large values."),
     flag("max-concurrent-streams", Group::Member, Key::Same, |c| Slot::Uint32(&mut c.listen.max_concurrent_streams), "Maximum number of HTTP/2 streams per client connection; 0 and the default, which mean no limit in etcd, stand for 16384."),
     flag("grpc-keepalive-min-time", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_min_time), "A client that pings more often than this is disconnected, whether or not it has calls under way."),
-    flag("grpc-keepalive-interval", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_interval), "Idle time after which a client is pinged; 0 never pings."),
+    flag("grpc-keepalive-interval", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_interval), "Idle time after which a client is pinged, at least 1s; 0 never pings."),
     flag("grpc-keepalive-timeout", Group::Member, Key::Same, |c| Slot::Duration(&mut c.listen.keepalive_timeout), "How long to wait for the reply to a ping before closing the connection; 0 never closes it."),
     flag("socket-reuse-port", Group::Member, Key::At("socket-options.reuse-port"), |c| Slot::Bool(&mut c.listen.reuse_port), "Set SO_REUSEPORT on listeners, so that several processes can share a port."),
     flag("socket-reuse-address", Group::Member, Key::At("socket-options.reuse-address"), |c| Slot::Bool(&mut c.listen.reuse_address), "Set SO_REUSEADDR on listeners, so that a port can be taken while old connections linger."),
@@ -365,7 +352,7 @@ pub const FLAGS: &[Flag] = &[
     flag("force-new-cluster", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.cluster.force_new), "Turn this member into a single-node cluster, and keep its data. Unsafe."),
     flag("force-new-cluster-bump-amount", Group::Checks, Key::Same, |c| Slot::Uint(&mut c.force_new_cluster_bump_amount), "With --force-new-cluster, raise the revision by this much and mark all below as compacted, so that watchers list again. If this is not set, the amount is 1000000000, or 0 for a cluster that already has one voter. Setting it to 0 keeps the revision."),
     flag("unsafe-no-fsync", Group::Checks, Key::Same, |c| Slot::Bool(&mut c.storage.unsafe_no_fsync), "Skip every fsync, also of the WAL. A crash of the machine loses acknowledged writes."),
-    flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; etcd's other flags and variables are then ignored. Quorate's own outrank the file."),
+    flag("config-file", Group::Process, Key::None, |c| Slot::Text(&mut c.given.config_file), "YAML file with all settings; etcd's other flags and variables are then ignored. Quorate's own outrank the file. `quorate config check` tests it, and SIGHUP reloads it."),
     flag("version", Group::Process, Key::None, |c| Slot::Bool(&mut c.given.version), "Print the version and exit."),
     flag("enable-v2", Group::Own, Key::Same, |c| Slot::Bool(&mut c.listen.v2), "Serve the v2 API of etcd 3.5 and older below /v2/, with users of its own."),
     flag("enable-console", Group::Own, Key::Same, |c| Slot::Bool(&mut c.enable_console), "Serve the web console at /console/. The default holds only if all listen URLs are loopback addresses or unix sockets; otherwise the console is off unless this is set."),
@@ -416,6 +403,7 @@ pub const FLAGS: &[Flag] = &[
     flag("founding-record", Group::Own, Key::Same, |c| Slot::Text(&mut c.founding_record), "In a pod: the name of a ConfigMap in which the members record that their cluster is founded. While it exists, no member founds one. Empty: no record."),
     flag("status-without-login", Group::Own, Key::Same, |c| Slot::Bool(&mut c.status_without_login), "Serve the status to any client while authentication is on, as older releases of etcd do. It shows the version, the leader, the revision, the sizes and the alarms."),
     flag("console-allow-cert-common-name", Group::Own, Key::Same, |c| Slot::Bool(&mut c.console_allow_cert_common_name), "Let visitors of the console act as the user that their client certificate names, without a login. Behind a reverse proxy, that is the certificate of the proxy."),
+    flag("metrics-top-clients", Group::Own, Key::Same, |c| Slot::Bool(&mut c.metrics_top_clients), "Name the costliest users, addresses and key prefixes in the metrics. /metrics needs no login, so whoever reaches it reads these names."),
 ];
 
 #[cfg(test)]

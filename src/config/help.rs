@@ -10,6 +10,9 @@ pub const USAGE: &str = "\
 Usage:
   quorate [serve] [flags]         serve a member of a cluster
   quorate --config-file <path>    serve a member with all settings from a file
+  quorate config check|show FILE  test a configuration file, or print the settings in force
+  quorate init --members ... DIR  write the files and certificates of a secure cluster
+  quorate cert                    issue and renew certificates from that folder
   quorate local-cluster [flags]   run a cluster on this machine, to try it out
   quorate rehearse                try the move from etcd on a copy of its data
   quorate gateway start           forward TCP connections to members

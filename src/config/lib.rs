@@ -4,8 +4,8 @@
 //! [`flags`] is the table of all flags. Parsing, `--help`, the names of the variables and the
 //! file's keys are derived from it. A setting passes through two steps:
 //!
-//! 1. Text is parsed into [`Config`], by [`load()`] from the command line and the environment, or
-//!    by [`mod@file`] from YAML.
+//! 1. Text is parsed into [`Config`], by [`load()`] from the command line, the environment, or
+//!    from YAML.
 //! 2. [`validate`] checks the rules between fields, and derives values that depend on several
 //!    fields.
 //!
@@ -19,18 +19,22 @@ pub mod backup;
 mod defaults;
 mod deployer;
 pub mod error;
-pub mod file;
+mod file;
 pub mod flags;
 pub mod gates;
 pub mod help;
 mod hold;
+mod keys;
 #[doc(hidden)]
 pub mod limits;
 pub mod load;
 pub mod notice;
+mod origin;
 mod renamed;
+mod show;
 pub mod slot;
 pub mod types;
+mod units;
 pub mod url;
 pub mod validate;
 pub mod yaml;
@@ -38,6 +42,7 @@ pub mod yaml;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::path::PathBuf;
+use std::sync::Arc;
 use std::time::Duration;
 
 use engine_built_in::BuiltIn;
@@ -48,8 +53,9 @@ pub use error::{ConfigError, Telling};
 pub use gates::{FeatureGates, Gate};
 #[doc(hidden)]
 pub use hold::Hold;
-pub use load::{Asked, Surroundings, load};
+pub use load::{Asked, Loaded, Surroundings, examine, load};
 pub use notice::Notice;
+pub use origin::{Origin, Place};
 pub use quorate_flags::{duration, number};
 pub use quorate_telemetry::logging::{Log, LogFormat, LogLevel, LogOutput, Rotation};
 pub use types::{
@@ -101,7 +107,7 @@ pub struct Config {
     pub backup_allow_unencrypted: bool,
     /// The time between two checks of the backup.
     pub backup_check_interval: Duration,
-    /// A string like the backup's other durations, so that a configuration file can say `1h`.
+    /// A string like the backup's other durations.
     pub backup_check_interval_text: String,
     /// The bytes per day that the checks may download to verify checksums.
     pub backup_check_bytes: u64,
@@ -119,6 +125,8 @@ pub struct Config {
     pub limits_file: PathBuf,
     /// Whether any client may list the members while authentication is on.
     pub member_list_without_login: bool,
+    /// Whether the metrics name the costliest users, addresses and prefixes.
+    pub metrics_top_clients: bool,
     /// Whether the v3 clients of `--proxy` act as the user that its certificate names.
     pub proxy_allow_cert_common_name: bool,
     /// Whether a watch's permissions are rechecked while it is open, not only when it is created.
@@ -129,6 +137,9 @@ pub struct Config {
     pub under_deployer: bool,
     /// Whether the program was started under the name `etcd`. The command line sets this field.
     pub is_called_etcd: bool,
+    /// How the program's command line has loaded the configuration file, for a reload. `None`
+    /// without a file.
+    pub reload: Option<Arc<Reload>>,
     /// Log lines for which [`Notice`] has no variant.
     pub warnings: Vec<String>,
     /// See [`Config::audit`].
@@ -236,6 +247,13 @@ impl Config {
     pub fn backup(&self) -> Option<&backup::Backup> {
         Some(&self.backup).filter(|backup| !backup.to.is_empty())
     }
+}
+
+/// The arguments that name a configuration file, and what they gave at the start.
+#[derive(PartialEq, Debug)]
+pub struct Reload {
+    pub args: Vec<String>,
+    pub loaded: Loaded,
 }
 
 /// This member's name and directories.
@@ -609,6 +627,7 @@ pub struct Tracing {
 #[doc(hidden)]
 pub struct Given {
     pub config_file: String,
+    pub help: bool,
     pub version: bool,
     pub data_dir: PathBuf,
     pub wal_dir: PathBuf,

@@ -4,12 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
+use serde_json::Value;
+
 use super::duration::GoDuration;
 use super::error::ConfigError;
 use super::flags::{self, DROP_V2, DROPS_V2, FLAGS, Flag, Group};
 use super::notice::Notice;
+use super::origin::{Origin, Place};
 use super::renamed::{self, Form, Old, Renamed};
 use super::slot::{OUT_OF_RANGE, Refusal, Slot};
+use super::units::Unit;
 use super::{Config, deployer, file, hold, validate};
 
 /// The inputs from the process's environment that can affect a setting.
@@ -20,6 +24,31 @@ pub struct Surroundings<'a> {
     pub default_host: &'a dyn Fn() -> Result<String, String>,
 }
 
+impl Surroundings<'static> {
+    /// The surroundings of this process. Variables that are not Unicode cannot be settings.
+    pub fn of_process() -> Self {
+        let env = std::env::vars_os().filter_map(|(name, value)| {
+            Some((name.into_string().ok()?, value.into_string().ok()?))
+        });
+        Surroundings { env: env.collect(), default_host: &default_host }
+    }
+}
+
+/// Returns this machine's source address on its default route, preferring IPv4.
+fn default_host() -> Result<String, String> {
+    // Connecting a UDP socket sends nothing: it only selects the route and thus the source address.
+    // The destinations are in ranges reserved for documentation.
+    let from = |own: &str, to: &str| -> std::io::Result<std::net::IpAddr> {
+        let socket = std::net::UdpSocket::bind(own)?;
+        socket.connect(to)?;
+        Ok(socket.local_addr()?.ip())
+    };
+    from("0.0.0.0:0", "192.0.2.1:9")
+        .or_else(|_| from("[::]:0", "[2001:db8::1]:9"))
+        .map(|ip| ip.to_string())
+        .map_err(|error| format!("could not find default route: {error}"))
+}
+
 /// The action that the command line selects.
 #[derive(PartialEq, Debug)]
 pub enum Asked {
@@ -28,45 +57,106 @@ pub enum Asked {
     Serve(Box<Config>),
 }
 
+/// The settings, where they were given, and what the log should say about them.
+#[derive(PartialEq, Debug)]
+pub struct Loaded {
+    pub config: Config,
+    pub notices: Vec<Notice>,
+    /// The sources of the settings that were given, by the names of their flags. A setting without
+    /// a flag is listed by its key.
+    pub origins: BTreeMap<&'static str, Origin>,
+}
+
+impl Loaded {
+    /// The configuration file, if one was read.
+    pub fn file(&self) -> Option<&Path> {
+        self.notices.iter().find_map(|notice| match notice {
+            Notice::FileUsed { path } => Some(&**path),
+            _ => None,
+        })
+    }
+
+    /// The key in the file that has set the first of `flags` that was given.
+    pub fn place(&self, flags: &[&str]) -> Option<&Place> {
+        match flags.iter().find_map(|flag| self.origins.get(*flag))? {
+            Origin::File(place) => Some(place),
+            _ => None,
+        }
+    }
+
+    /// Adds the line and the key to an error that the file has caused.
+    pub fn locate(&self, error: ConfigError) -> ConfigError {
+        match self.place(&error.flags()) {
+            Some(place) => ConfigError::At { place: place.clone(), source: Box::new(error) },
+            None => error,
+        }
+    }
+}
+
 /// Records which settings were given explicitly, and how.
 #[derive(Default)]
 pub(super) struct Sources {
     /// Names of flags that were set by flag, variable or key.
     pub set: BTreeSet<&'static str>,
+    pub origins: BTreeMap<&'static str, Origin>,
     pub renamed: Renamed,
     pub notices: Vec<Notice>,
+    /// The errors that do not keep the other settings from being checked.
+    pub faults: Vec<ConfigError>,
     /// The values of Quorate's own flags on the command line. An empty value counts as not set.
     own_flags: BTreeMap<&'static str, String>,
+}
+
+impl Sources {
+    /// Records a setting under its old name.
+    pub fn record_old(&mut self, old: Old, form: Form, value: Value, origin: Origin) {
+        self.renamed.record_old(old, form, value);
+        self.origins.entry(old.flag().name).or_insert(origin.clone());
+        self.origins.insert(old.name, origin);
+    }
 }
 
 /// Parses and validates the arguments after the program name, the environment and any configuration
 /// file. Messages for the log are stored in `notices`, even if the call fails.
 ///
 /// # Errors
-/// [`ConfigError`]. Its [`telling`](ConfigError::telling) determines how the process reports it and
-/// exits.
+/// The first [`ConfigError`]. Its [`telling`](ConfigError::telling) determines how the process
+/// reports it and exits.
 pub fn load(
     args: &[String],
     surroundings: &Surroundings<'_>,
     notices: &mut Vec<Notice>,
 ) -> Result<Asked, ConfigError> {
-    let mut sources = Sources::default();
-    let asked = load_with(args, surroundings, &mut sources);
-    *notices = sources.notices;
-    asked
+    let (loaded, faults) = examine(args, surroundings);
+    *notices = loaded.notices;
+    match faults.into_iter().next() {
+        Some(first) => Err(first),
+        None if loaded.config.given.help => Ok(Asked::Help),
+        None if loaded.config.given.version => Ok(Asked::Version),
+        None => Ok(Asked::Serve(Box::new(loaded.config))),
+    }
 }
 
-fn load_with(
+/// Like [`load`], but returns all errors. If there are any, the settings are only good for finding
+/// more.
+pub fn examine(args: &[String], surroundings: &Surroundings<'_>) -> (Loaded, Vec<ConfigError>) {
+    let (mut config, mut sources) = (Config::default(), Sources::default());
+    let ended = load_into(&mut config, args, surroundings, &mut sources);
+    let Sources { origins, notices, faults, .. } = sources;
+    let loaded = Loaded { config, notices, origins };
+    let faults = faults.into_iter().chain(ended.err()).map(|it| loaded.locate(it)).collect();
+    (loaded, faults)
+}
+
+fn load_into(
+    config: &mut Config,
     args: &[String],
     surroundings: &Surroundings<'_>,
     sources: &mut Sources,
-) -> Result<Asked, ConfigError> {
-    let mut config = Config::default();
-    if parse_args(args, &mut config, sources)? == Parsed::Help {
-        return Ok(Asked::Help);
-    }
-    if config.given.version {
-        return Ok(Asked::Version);
+) -> Result<(), ConfigError> {
+    parse_args(args, config, sources)?;
+    if config.given.help || config.given.version {
+        return Ok(());
     }
     let env = deployer::with_own_names(&surroundings.env);
     let path = match &*config.given.config_file {
@@ -74,37 +164,38 @@ fn load_with(
         path => path.to_owned(),
     };
     if path.is_empty() {
-        parse_env(&env, &mut config, sources)?;
-        raise_timeouts(&mut config, &mut sources.notices);
-        adjust_command_line(&mut config, &sources.set);
+        parse_env(&env, config, sources)?;
+        raise_timeouts(config, &mut sources.notices);
+        adjust_command_line(config, &sources.set);
     } else {
         let own_flags = std::mem::take(sources).own_flags;
-        config = Config::default();
-        file::read(Path::new(&path), &mut config, sources)?;
+        *config = Config::default();
+        file::read(Path::new(&path), config, sources)?;
         sources.notices.push(Notice::FileUsed { path: path.into() });
-        override_file(own_flags, env, &mut config, sources)?;
+        let overridden = override_file(own_flags, env, config, sources);
+        sources.faults.extend(overridden.err());
     }
     config.is_hold_given = sources.set.contains(hold::FLAG);
-    deployer::apply_defaults(&mut config, sources);
+    deployer::apply_defaults(config, sources);
     config.console_beyond_loopback =
         sources.set.contains("enable-console") && !config.is_on_loopback();
     config.keeps_revision =
         sources.set.contains(flags::BUMP_AMOUNT) && config.force_new_cluster_bump_amount == 0;
-    sources.renamed.apply(&mut config, &mut sources.notices);
+    sources.renamed.apply(config, &mut sources.notices);
     for &(flag, text) in flags::DEPRECATED {
         if sources.set.contains(flag) {
             let drops_v2 = flag == "v2-deprecation" && config.given.v2_deprecation == DROP_V2;
-            let text = if drops_v2 { DROPS_V2 } else { text };
+            let text = if drops_v2 { DROPS_V2 } else { text }.to_owned();
             sources.notices.push(Notice::Deprecated { flag, text });
         }
     }
-    validate::validate(&mut config, sources)?;
-    validate::resolve(&mut config, sources, surroundings.default_host)?;
+    validate::validate(config, sources);
+    validate::resolve(config, sources, surroundings.default_host);
     if config.hold_cluster_version {
         // This notice recommends a flag that the etcd being replaced may not have.
         sources.notices.retain(|notice| *notice != Notice::OnePort);
     }
-    Ok(Asked::Serve(Box::new(config)))
+    Ok(())
 }
 
 /// Applies Quorate's own flags and variables on top of a configuration file. Those of etcd are
@@ -118,19 +209,13 @@ fn override_file(
     for (name, value) in &own_flags {
         let flag = flags::find(name).expect("the flag exists");
         (flag.slot)(config).set_text(value).expect("the value has been parsed before");
+        sources.origins.insert(flag.name, Origin::Flag);
     }
     env.retain(|name, _| name.starts_with(flags::OWN_PREFIX));
     let mut keys = std::mem::replace(&mut sources.set, own_flags.into_keys().collect());
     parse_env(&env, config, sources)?;
     sources.set.append(&mut keys);
     Ok(())
-}
-
-#[derive(PartialEq)]
-enum Parsed {
-    All,
-    /// Help was requested. The remaining arguments were not parsed.
-    Help,
 }
 
 /// Parses the flags in Go's syntax: one or two dashes, then the name. The value follows `=` or is
@@ -140,7 +225,7 @@ fn parse_args(
     args: &[String],
     config: &mut Config,
     sources: &mut Sources,
-) -> Result<Parsed, ConfigError> {
+) -> Result<(), ConfigError> {
     let mut args = args.iter();
     let mut negative = None;
     // The value of a renamed flag is only validated here, so it is parsed into scratch variables.
@@ -163,7 +248,10 @@ fn parse_args(
         let old = renamed::find(name);
         let Some(flag) = old.map(Old::flag).or_else(|| flags::find(name)) else {
             match name {
-                "h" | "help" => return Ok(Parsed::Help),
+                "h" | "help" => {
+                    config.given.help = true;
+                    return Ok(());
+                }
                 _ if flags::IGNORED.contains(&name) => continue,
                 _ => return Err(ConfigError::UnknownFlag(name.to_owned())),
             }
@@ -193,13 +281,15 @@ fn parse_args(
             }
         }
         if let Some(old) = old {
-            sources.renamed.record_old(old, Form::Flag, value.into());
+            sources.record_old(old, Form::Flag, value.into(), Origin::Flag);
         } else if flag.group == Group::Own && value.is_empty() {
             // An unset shell variable must not hide the key that encrypts the backup.
             sources.set.remove(name);
+            sources.origins.remove(name);
             sources.own_flags.remove(name);
         } else {
             sources.set.insert(name);
+            sources.origins.insert(name, Origin::Flag);
             sources.own_flags.extend((flag.group == Group::Own).then(|| (name, value.to_owned())));
             sources.renamed.record_new(name, &value.into());
         }
@@ -207,13 +297,15 @@ fn parse_args(
     if let Some(rest) = args.next() {
         return Err(ConfigError::Positional(rest.clone()));
     }
-    negative.map_or(Ok(Parsed::All), Err)
+    negative.map_or(Ok(()), Err)
 }
 
 /// Extends Go's parse error with the expected format of the value.
 fn explain(flag: &Flag, slot: &Slot<'_>, what: String) -> String {
+    let unit = Unit::of_number(flag.name).filter(|_| !slot.is_bool());
+    let unit = unit.map(|unit| format!(" of {}", unit.name())).unwrap_or_default();
     match slot.wanted() {
-        Some(wanted) if what != OUT_OF_RANGE => format!("{what}: want {wanted}{}", flag.unit()),
+        Some(wanted) if what != OUT_OF_RANGE => format!("{what}: want {wanted}{unit}"),
         _ => what,
     }
 }
@@ -280,6 +372,7 @@ fn parse_env(
             Ok(()) => {
                 let value = if flag.is_secret() { "(hidden)" } else { value };
                 sources.set.insert(flag.name);
+                sources.origins.insert(flag.name, Origin::Variable(variable.clone()));
                 sources.renamed.record_new(flag.name, &value.into());
                 let value = super::flags::without_passwords(value);
                 sources.notices.push(Notice::VariableUsed { name: variable.clone(), value });
@@ -304,7 +397,10 @@ fn parse_env(
         match env.get(&variable).map(String::as_str) {
             None => continue,
             Some("") => sources.notices.push(Notice::VariableEmpty { name: variable.clone() }),
-            Some(value) => sources.renamed.record_old(old, Form::Variable, value.into()),
+            Some(value) => {
+                let origin = Origin::Variable(variable.clone());
+                sources.record_old(old, Form::Variable, value.into(), origin);
+            }
         }
         used.insert(variable);
     }

@@ -4,6 +4,7 @@ use std::fmt;
 use std::path::PathBuf;
 
 use super::flags;
+use super::origin::Place;
 
 /// A line for the log.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -28,11 +29,18 @@ pub enum Notice {
         name: String,
     },
     KeyUnknown {
-        key: String,
+        place: Place,
+        /// The key that it resembles.
+        meant: Option<&'static str>,
+    },
+    /// One of etcd's keys has an effect that is hardly meant.
+    KeyDoubtful {
+        place: Place,
+        what: String,
     },
     Deprecated {
         flag: &'static str,
-        text: &'static str,
+        text: String,
     },
     RaftTimeoutRaised {
         flag: &'static str,
@@ -45,9 +53,6 @@ pub enum Notice {
         data_dir: PathBuf,
     },
     OnePort,
-    /// No longer used, because checkpoints of leases always persist. The variant stays for programs
-    /// that name it.
-    CheckpointWithoutPersist,
     BcryptCost {
         given: u64,
         used: u32,
@@ -88,6 +93,22 @@ impl Notice {
         )
     }
 
+    /// The flag whose value the line is about.
+    pub fn flag(&self) -> Option<&'static str> {
+        Some(match self {
+            Notice::Deprecated { flag, .. } | Notice::RaftTimeoutRaised { flag } => flag,
+            Notice::WatchIntervalRaised => "watch-progress-notify-interval",
+            Notice::DefaultName { .. } => "name",
+            Notice::DefaultDataDir { .. } => "data-dir",
+            Notice::BcryptCost { .. } => "bcrypt-cost",
+            Notice::TokenOptionsUnknown { .. } => "auth-token",
+            Notice::MetricsUnknown { .. } => "metrics",
+            Notice::LargeRequests { .. } => "max-request-bytes",
+            Notice::LargeQuota { .. } => "quota-backend-bytes",
+            _ => return None,
+        })
+    }
+
     /// Writes the line to the log.
     pub fn log(&self) {
         use tracing::{info, warn};
@@ -99,10 +120,10 @@ impl Notice {
             }
             Notice::VariableEmpty { name } => info!("environment-variable" = name, "{self}"),
             Notice::VariableUnknown { name } => warn!("environment-variable" = name, "{self}"),
-            Notice::KeyUnknown { key } => warn!(key, "{self}"),
-            Notice::Deprecated { .. } | Notice::OnePort | Notice::CheckpointWithoutPersist => {
-                warn!("{self}");
+            Notice::KeyUnknown { place, .. } | Notice::KeyDoubtful { place, .. } => {
+                warn!(path = %place.path.display(), line = place.line, key = place.key, "{self}");
             }
+            Notice::Deprecated { .. } | Notice::OnePort => warn!("{self}"),
             Notice::RaftTimeoutRaised { .. } => info!("{self}"),
             Notice::WatchIntervalRaised => warn!("{self}"),
             Notice::DefaultName { name } => warn!(name, "{self}"),
@@ -150,13 +171,13 @@ impl fmt::Display for Notice {
                 let now = now(&flag.to_ascii_lowercase().replace('_', "-"));
                 return write!(f, "unrecognized environment variable{now}");
             }
-            Notice::KeyUnknown { key } => {
-                // Common mistakes are using a flag's name as the key, or putting a key in the wrong
-                // section.
-                let name = key.rsplit('.').next().unwrap_or(key);
-                let right = flags::find(name).and_then(flags::Flag::key);
-                let right = right.map_or_else(|| now(key), |key| format!("; the key is {key}"));
+            Notice::KeyUnknown { place, meant } => {
+                let right =
+                    meant.map_or_else(|| now(&place.key), |it| format!("; the key is {it}"));
                 return write!(f, "unknown key in the configuration file is without effect{right}");
+            }
+            Notice::KeyDoubtful { what, .. } => {
+                return write!(f, "doubtful key in the configuration file: {what}");
             }
             Notice::Deprecated { text, .. } => text,
             Notice::RaftTimeoutRaised { flag } => {
@@ -173,7 +194,6 @@ impl fmt::Display for Notice {
             Notice::OnePort => {
                 "HTTP and gRPC share a port; --listen-client-http-urls would part them"
             }
-            Notice::CheckpointWithoutPersist => "lease checkpoints always persist",
             Notice::BcryptCost { .. } => "--bcrypt-cost is outside 4 to 31; using the default",
             Notice::TokenOptionsUnknown { .. } => {
                 "unknown options of --auth-token are without effect"

@@ -165,7 +165,7 @@ pub(super) struct Renamed {
 }
 
 fn is_valid(config: &Config) -> bool {
-    validate::features(config).is_ok()
+    validate::features(config).iter().all(Result::is_ok)
 }
 
 fn is_empty(value: &Value) -> bool {
@@ -230,9 +230,7 @@ impl Renamed {
                     }
                 }
             };
-            // The notice needs a `'static` string. Leaking is fine, because a process loads its
-            // configuration once.
-            let text = format!("{} is deprecated{advice}", old.written(form)).leak();
+            let text = format!("{} is deprecated{advice}", old.written(form));
             notices.push(Notice::Deprecated { flag: old.name, text });
         }
     }

@@ -20,7 +20,7 @@ pub enum Slot<'a> {
     Uint(&'a mut u64),
     Uint32(&'a mut u32),
     Int(&'a mut i64),
-    /// A non-negative duration. Flags use Go's syntax, and a file uses a number of nanoseconds.
+    /// A non-negative duration. Flags use Go's syntax, and a plain number in a file is nanoseconds.
     Duration(&'a mut Duration),
     Text(&'a mut String),
     Path(&'a mut PathBuf),
@@ -206,7 +206,7 @@ impl Slot<'_> {
                 let given = whole(value)
                     .and_then(|number| i64::try_from(number).ok())
                     .map(GoDuration)
-                    .ok_or_else(|| wanted("a duration as a whole number of nanoseconds", value))?;
+                    .ok_or_else(|| wanted("a duration with its unit, such as 30s", value))?;
                 **slot = given.to_std().ok_or(Refusal::Negative(given))?;
             }
             Slot::Text(slot) | Slot::Choice(slot, _) | Slot::Choices(slot, _) => {
@@ -252,7 +252,7 @@ fn wanted(what: &str, found: &Value) -> Refusal {
     Refusal::Form(format!("want {what}, found {found}"))
 }
 
-fn text(value: &Value) -> Result<String, Refusal> {
+pub(crate) fn text(value: &Value) -> Result<String, Refusal> {
     match value {
         Value::String(text) => Ok(text.clone()),
         // A name or token must come out the same as on etcd members, where `3.0` becomes `3`.
@@ -319,8 +319,8 @@ mod tests {
         let refused = Slot::Bool(&mut flag).set_value(&serde_json::json!("true"));
         assert_eq!(refused, Err(Refusal::Form("want true or false, found \"true\"".to_owned())));
         let mut wait = Duration::ZERO;
-        let refused = Slot::Duration(&mut wait).set_value(&serde_json::json!("10m"));
-        assert!(matches!(refused, Err(Refusal::Form(what)) if what.contains("nanoseconds")));
+        let refused = Slot::Duration(&mut wait).set_value(&serde_json::json!(0.5));
+        assert!(matches!(refused, Err(Refusal::Form(what)) if what.contains("its unit")));
         let refused = Slot::Duration(&mut wait).set_value(&serde_json::json!(-5));
         assert_eq!(refused, Err(Refusal::Negative(GoDuration(-5))));
     }

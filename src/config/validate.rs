@@ -21,7 +21,7 @@ use super::load::Sources;
 use super::notice::Notice;
 use super::types::{AuthToken, ClusterState, CompactionMode, MetricsDetail, ProxyMode, Retention};
 use super::url::{self, Scheme, Url, UrlError};
-use super::{LogFormat, LogLevel, LogOutput, Rotation};
+use super::{LogFormat, LogLevel, LogOutput, Rotation, backup};
 
 use super::{
     Config, DEFAULT_CLIENT_URL, DEFAULT_NAME, DEFAULT_PEER_URL, DEFAULT_QUOTA_BYTES, PhysicalQuota,
@@ -31,99 +31,145 @@ const MAX_ELECTION_MS: u64 = 50_000;
 const RECOMMENDED_REQUEST_BYTES: u64 = 10 * 1024 * 1024;
 const RECOMMENDED_QUOTA_BYTES: u64 = 8 * 1024 * 1024 * 1024;
 
-/// Validates the settings, and converts raw strings into typed fields.
-pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(), ConfigError> {
-    fallback(config, sources)?;
-    logging(config, &mut sources.notices)?;
-    let notices = &mut sources.notices;
+type Verdict = Result<(), ConfigError>;
 
-    bindable(&config.listen.peer_urls)?;
-    bindable(&config.listen.client_urls)?;
-    bindable(&config.listen.client_http_urls)?;
-    if config.listen.client_http_urls.is_empty() {
+/// Validates the settings, and converts raw strings into typed fields. A start reports the first
+/// error, so the rules are in etcd's order.
+pub(super) fn validate(config: &mut Config, sources: &mut Sources) {
+    let has_fallback = sources.set.contains("discovery-fallback");
+    let Sources { notices, faults, .. } = sources;
+    let mut check =
+        |verdicts: Vec<Verdict>| faults.extend(verdicts.into_iter().flat_map(Result::err));
+    check(vec![fallback(config, has_fallback)]);
+    check(vec![
+        logger(config, notices),
+        log_outputs(config),
+        log_format(config),
+        log_level(config),
+    ]);
+    let listen = &config.listen;
+    check(vec![
+        bindable("listen-peer-urls", &listen.peer_urls),
+        bindable("listen-client-urls", &listen.client_urls),
+        bindable("listen-client-http-urls", &listen.client_http_urls),
+        bindable("listen-metrics-urls", &listen.metrics_urls),
+    ]);
+    if listen.client_http_urls.is_empty() {
         notices.push(Notice::OnePort);
     }
-    bindable(&config.listen.metrics_urls)?;
-    if let Some(url) = hostless(&config.cluster.advertise_peer_urls) {
-        let urls = url::join(&config.cluster.advertise_peer_urls);
-        return Err(ConfigError::AdvertisePeerHost { urls, url });
-    }
-    if let Some(url) = hostless(&config.cluster.advertise_client_urls) {
-        let urls = url::join(&config.cluster.advertise_client_urls);
-        return Err(ConfigError::AdvertiseClientHost { urls, url });
-    }
-
-    config.cluster.state = ClusterState::from_name(&config.given.initial_cluster_state)
-        .ok_or_else(|| ConfigError::ClusterState(config.given.initial_cluster_state.clone()))?;
-    config.proxy.mode = ProxyMode::from_name(&config.given.proxy)
-        .ok_or_else(|| ConfigError::ProxyMode(config.given.proxy.clone()))?;
-    audit(config)?;
-    discovery(config)?;
-    let service = &config.listen.discovery_service;
-    if !service.is_empty()
-        && !service.parse::<http::Uri>().is_ok_and(|url| Endpoint::of_url(&url).is_ok())
-    {
-        return Err(ConfigError::DiscoveryService(service.clone()));
-    }
-    if !service.is_empty() && !config.listen.v2 {
-        return Err(ConfigError::DiscoveryServiceWithoutV2);
-    }
-    if config.listen.transport_threads > super::TRANSPORT_THREADS_MAX {
-        return Err(ConfigError::TransportThreads(config.listen.transport_threads));
-    }
-    if (1..MemoryPlan::TOTAL_MIN as u64).contains(&config.memory_budget_bytes) {
-        return Err(ConfigError::FlagValue {
-            flag: "memory-budget-bytes",
-            value: config.memory_budget_bytes.to_string(),
-            what: format!(
-                "want at least {} bytes, or 0 to let the member choose",
-                MemoryPlan::TOTAL_MIN
-            ),
-        });
-    }
-    if config.force_new_cluster_bump_amount > bump::AMOUNT_MAX {
-        return Err(ConfigError::FlagValue {
-            flag: "force-new-cluster-bump-amount",
-            value: config.force_new_cluster_bump_amount.to_string(),
-            what: format!("want at most {}; {} is enough", bump::AMOUNT_MAX, bump::ADVISED_AMOUNT),
-        });
-    }
-    let Config { apply_ahead_bytes, disk_reserve_bytes, .. } = *config;
-    for (flag, bytes) in
-        [("apply-ahead-bytes", apply_ahead_bytes), ("disk-reserve-bytes", disk_reserve_bytes)]
-    {
-        // A value below 1 MiB was probably meant as a number of MiB, so reject it.
-        if (1..1 << 20).contains(&bytes) {
-            let what = "want at least 1048576 bytes, or 0 to turn it off".to_owned();
-            return Err(ConfigError::FlagValue { flag, value: bytes.to_string(), what });
-        }
-    }
-    let record = &config.founding_record;
-    if !record.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.')) {
-        let what = "want the name of a ConfigMap: lower-case letters, digits, - and .".to_owned();
-        return Err(ConfigError::FlagValue {
-            flag: "founding-record",
-            value: record.clone(),
-            what,
-        });
-    }
-    config.validate_backup()?;
-    ticks(config)?;
-    if config.cluster.advertise_client_urls.is_empty() && config.proxy.mode == ProxyMode::Off {
-        return Err(ConfigError::NoAdvertise);
-    }
-    let mode = match &*config.given.compaction_mode {
-        "" => return Err(ConfigError::NoCompactionMode),
-        word => CompactionMode::from_name(word)
-            .ok_or_else(|| ConfigError::CompactionMode(word.to_owned()))?,
+    check(vec![advertised_peers(config), advertised_clients(config)]);
+    check(vec![cluster_state(config), proxy_mode(config), audit(config), discovery(config)]);
+    check(vec![discovery_service(config), founding_record(config)]);
+    check(amounts(config));
+    check(vec![
+        backup::interval(config),
+        backup::check_interval(config),
+        backup::retention(config),
+    ]);
+    check(vec![ticks(config), has_client_urls(config)]);
+    let (mode, retention) = match compaction(config) {
+        Err(error @ ConfigError::Retention(_)) => (Ok(()), Err(error)),
+        mode => (mode, Ok(())),
     };
-    features(config)?;
+    check(vec![mode]);
+    check(features(config));
     if config.member.name == DEFAULT_NAME {
         notices.push(Notice::DefaultName { name: config.member.name.clone() });
     }
     config.tls.cipher_suites =
         list(&config.tls.cipher_suites.join(",")).map(str::to_owned).collect();
-    tls(config)?;
+    check(vec![tls(config), retention]);
+}
+
+fn require(holds: bool, error: impl FnOnce() -> ConfigError) -> Verdict {
+    if holds { Ok(()) } else { Err(error()) }
+}
+
+fn advertised_peers(config: &Config) -> Verdict {
+    let urls = &config.cluster.advertise_peer_urls;
+    let refuse = |url| Err(ConfigError::AdvertisePeerHost { urls: url::join(urls), url });
+    hostless(urls).map_or(Ok(()), refuse)
+}
+
+fn advertised_clients(config: &Config) -> Verdict {
+    let urls = &config.cluster.advertise_client_urls;
+    let refuse = |url| Err(ConfigError::AdvertiseClientHost { urls: url::join(urls), url });
+    hostless(urls).map_or(Ok(()), refuse)
+}
+
+fn has_client_urls(config: &Config) -> Verdict {
+    let is_proxy = config.proxy.mode != ProxyMode::Off;
+    require(is_proxy || !config.cluster.advertise_client_urls.is_empty(), || {
+        ConfigError::NoAdvertise
+    })
+}
+
+fn cluster_state(config: &mut Config) -> Verdict {
+    config.cluster.state = ClusterState::from_name(&config.given.initial_cluster_state)
+        .ok_or_else(|| ConfigError::ClusterState(config.given.initial_cluster_state.clone()))?;
+    Ok(())
+}
+
+fn proxy_mode(config: &mut Config) -> Verdict {
+    config.proxy.mode = ProxyMode::from_name(&config.given.proxy)
+        .ok_or_else(|| ConfigError::ProxyMode(config.given.proxy.clone()))?;
+    Ok(())
+}
+
+fn discovery_service(config: &Config) -> Verdict {
+    let service = &config.listen.discovery_service;
+    if service.is_empty() {
+        return Ok(());
+    }
+    let is_url = service.parse::<http::Uri>().is_ok_and(|url| Endpoint::of_url(&url).is_ok());
+    require(is_url, || ConfigError::DiscoveryService(service.clone()))?;
+    require(config.listen.v2, || ConfigError::DiscoveryServiceWithoutV2)
+}
+
+fn founding_record(config: &Config) -> Verdict {
+    let record = &config.founding_record;
+    require(record.bytes().all(|it| matches!(it, b'a'..=b'z' | b'0'..=b'9' | b'-' | b'.')), || {
+        let what = "want the name of a ConfigMap: lower-case letters, digits, - and .".to_owned();
+        ConfigError::FlagValue { flag: "founding-record", value: record.clone(), what }
+    })
+}
+
+/// The ranges of Quorate's own numbers.
+fn amounts(config: &Config) -> Vec<Verdict> {
+    let refuse =
+        |flag, value: u64, what| ConfigError::FlagValue { flag, value: value.to_string(), what };
+    let at_least = |flag, bytes: u64, least: u64, zero: &str| {
+        require(bytes == 0 || bytes >= least, || {
+            refuse(flag, bytes, format!("want at least {least} bytes, or 0 to {zero}"))
+        })
+    };
+    let (threads, amount) = (config.listen.transport_threads, config.force_new_cluster_bump_amount);
+    let budget_min = MemoryPlan::TOTAL_MIN as u64;
+    vec![
+        require(threads <= super::TRANSPORT_THREADS_MAX, || ConfigError::TransportThreads(threads)),
+        at_least(
+            "memory-budget-bytes",
+            config.memory_budget_bytes,
+            budget_min,
+            "let the member choose",
+        ),
+        require(amount <= bump::AMOUNT_MAX, || {
+            let what =
+                format!("want at most {}; {} is enough", bump::AMOUNT_MAX, bump::ADVISED_AMOUNT);
+            refuse("force-new-cluster-bump-amount", amount, what)
+        }),
+        // A value below 1 MiB was probably meant as a number of MiB.
+        at_least("apply-ahead-bytes", config.apply_ahead_bytes, 1 << 20, "turn it off"),
+        at_least("disk-reserve-bytes", config.disk_reserve_bytes, 1 << 20, "turn it off"),
+    ]
+}
+
+fn compaction(config: &mut Config) -> Verdict {
+    let mode = match &*config.given.compaction_mode {
+        "" => return Err(ConfigError::NoCompactionMode),
+        word => CompactionMode::from_name(word)
+            .ok_or_else(|| ConfigError::CompactionMode(word.to_owned()))?,
+    };
     let retention = match &*config.given.compaction_retention {
         "" => "0",
         text => text,
@@ -132,17 +178,20 @@ pub(super) fn validate(config: &mut Config, sources: &mut Sources) -> Result<(),
     Ok(())
 }
 
-/// Validates the logging settings. They come first, because all later messages go through the log.
-fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
+fn logger(config: &Config, notices: &mut Vec<Notice>) -> Verdict {
     match &*config.given.logger {
         "zap" => {}
         // The default of etcd 3.4.
         "capnslog" => notices.push(Notice::Deprecated {
             flag: "logger",
-            text: "the logger capnslog is deprecated; using zap",
+            text: "the logger capnslog is deprecated; using zap".to_owned(),
         }),
         other => return Err(ConfigError::Logger(other.to_owned())),
     }
+    Ok(())
+}
+
+fn log_outputs(config: &mut Config) -> Verdict {
     config.given.log_outputs.retain(|word| !word.is_empty());
     if config.given.log_outputs.is_empty() {
         config.given.log_outputs.push("default".to_owned());
@@ -173,19 +222,27 @@ fn logging(config: &mut Config, notices: &mut Vec<Notice>) -> Result<(), ConfigE
     if outputs.contains(&LogOutput::Null) {
         outputs = BTreeSet::from([LogOutput::Null]);
     }
-    let format = match &*config.given.log_format {
-        "" => Some(LogFormat::Json),
-        word => LogFormat::from_name(word),
+    config.log.outputs = outputs.into_iter().collect();
+    config.log.rotation = rotation;
+    Ok(())
+}
+
+fn log_format(config: &mut Config) -> Verdict {
+    config.log.format = match &*config.given.log_format {
+        "" => LogFormat::Json,
+        word => {
+            LogFormat::from_name(word).ok_or_else(|| ConfigError::LogFormat(word.to_owned()))?
+        }
     };
+    Ok(())
+}
+
+fn log_level(config: &mut Config) -> Verdict {
     let level = match &*config.given.log_level.to_lowercase() {
         "" => Some(LogLevel::Info),
         "warning" => Some(LogLevel::Warn),
         word => LogLevel::from_name(word),
     };
-    config.log.outputs = outputs.into_iter().collect();
-    config.log.rotation = rotation;
-    config.log.format =
-        format.ok_or_else(|| ConfigError::LogFormat(config.given.log_format.clone()))?;
     config.log.level =
         level.ok_or_else(|| ConfigError::LogLevel(config.given.log_level.clone()))?;
     Ok(())
@@ -217,7 +274,7 @@ fn rotation(config: &Config) -> Result<Rotation, ConfigError> {
 
 /// Rejects audit settings that cannot work, so that a member never runs without the audit log that
 /// its operator expects.
-fn audit(config: &Config) -> Result<(), ConfigError> {
+fn audit(config: &Config) -> Verdict {
     let audit = &config.audit;
     let refuse = |flag, value: &str, what: &str| {
         Err(ConfigError::FlagValue { flag, value: value.to_owned(), what: what.to_owned() })
@@ -241,11 +298,11 @@ fn audit(config: &Config) -> Result<(), ConfigError> {
 
 /// Checks that each listen URL is an IP address, `localhost` or a unix socket. Host names are not
 /// resolved for binding.
-fn bindable(urls: &[Url]) -> Result<(), ConfigError> {
+fn bindable(flag: &'static str, urls: &[Url]) -> Verdict {
     let bad = urls.iter().find(|url| {
         !url.scheme().is_unix() && url.host_name() != "localhost" && url.ip().is_none()
     });
-    bad.map_or(Ok(()), |url| Err(ConfigError::BindName(url.to_string())))
+    bad.map_or(Ok(()), |url| Err(ConfigError::BindName { flag, url: url.to_string() }))
 }
 
 /// The first URL without a host.
@@ -257,18 +314,18 @@ fn hostless(urls: &[Url]) -> Option<String> {
 
 /// Decides whether discovery falls back to a proxy, which only --discovery supports. Otherwise the
 /// value `proxy` is ignored, because it was the default in etcd 3.4.
-fn fallback(config: &mut Config, sources: &Sources) -> Result<(), ConfigError> {
+fn fallback(config: &mut Config, is_given: bool) -> Verdict {
     let has_url = !config.discovery.url.is_empty();
     let is_proxy = match &*config.given.discovery_fallback {
         "proxy" => true,
-        "exit" | "" => !sources.set.contains("discovery-fallback"),
+        "exit" | "" => !is_given,
         other => return Err(ConfigError::Fallback(other.to_owned())),
     };
     config.discovery.becomes_proxy = has_url && is_proxy;
     Ok(())
 }
 
-fn discovery(config: &Config) -> Result<(), ConfigError> {
+fn discovery(config: &Config) -> Verdict {
     let discovery = &config.discovery;
     let ways = [
         !config.given.initial_cluster.is_empty(),
@@ -291,7 +348,7 @@ fn discovery(config: &Config) -> Result<(), ConfigError> {
     Ok(())
 }
 
-fn ticks(config: &Config) -> Result<(), ConfigError> {
+fn ticks(config: &Config) -> Verdict {
     let (heartbeat_ms, election_ms) = (config.raft.heartbeat_ms, config.raft.election_ms);
     if heartbeat_ms == 0 {
         return Err(ConfigError::ZeroTick("heartbeat-interval"));
@@ -309,38 +366,34 @@ fn ticks(config: &Config) -> Result<(), ConfigError> {
 }
 
 /// The rules for tracing, feature gates and corruption checks.
-pub(super) fn features(config: &Config) -> Result<(), ConfigError> {
-    if config.tracing.enabled {
-        match config.tracing.sampling_rate {
-            ..0 => return Err(ConfigError::SamplingNegative),
-            1_000_001.. => return Err(ConfigError::SamplingTooHigh),
-            _ => {}
-        }
-    }
-    gates(config)?;
-    if config.checks.compact_hash_check_time.is_zero() {
-        return Err(ConfigError::CompactHashTime(GoDuration(0)));
-    }
-    Ok(())
+pub(super) fn features(config: &Config) -> Vec<Verdict> {
+    let sampling = match config.tracing.sampling_rate {
+        ..0 if config.tracing.enabled => Err(ConfigError::SamplingNegative),
+        1_000_001.. if config.tracing.enabled => Err(ConfigError::SamplingTooHigh),
+        _ => Ok(()),
+    };
+    let has_time = !config.checks.compact_hash_check_time.is_zero();
+    vec![sampling, gates(config), require(has_time, || ConfigError::CompactHashTime(GoDuration(0)))]
 }
 
 /// Checks that `LeaseCheckpointPersist` is only enabled with `LeaseCheckpoint`. As in etcd since
 /// 3.6, checkpoints are persisted even without `LeaseCheckpointPersist`.
-fn gates(config: &Config) -> Result<(), ConfigError> {
+fn gates(config: &Config) -> Verdict {
     let checkpoint = config.gates.enabled(Gate::LeaseCheckpoint);
     let persist = config.gates.enabled(Gate::LeaseCheckpointPersist);
     if persist && !checkpoint { Err(ConfigError::PersistWithoutCheckpoint) } else { Ok(()) }
 }
 
-fn tls(config: &Config) -> Result<(), ConfigError> {
-    let version = |text: &str| match text {
+fn tls(config: &Config) -> Verdict {
+    let version = |flag, text: &str| match text {
         "" => Ok(0),
         "TLS1.2" => Ok(2),
         "TLS1.3" => Ok(3),
-        _ => Err(ConfigError::TlsVersion(text.to_owned())),
+        _ => Err(ConfigError::TlsVersion { flag, version: text.to_owned() }),
     };
     let policy = &config.tls;
-    let (min, max) = (version(&policy.min_version)?, version(&policy.max_version)?);
+    let min = version("tls-min-version", &policy.min_version)?;
+    let max = version("tls-max-version", &policy.max_version)?;
     if max != 0 && min > max {
         return Err(ConfigError::TlsOrder {
             min: policy.min_version.clone(),
@@ -359,7 +412,7 @@ pub(super) fn resolve(
     config: &mut Config,
     sources: &mut Sources,
     default_host: &dyn Fn() -> Result<String, String>,
-) -> Result<(), ConfigError> {
+) {
     hosts(config, sources, default_host);
     if config.given.data_dir.as_os_str().is_empty() {
         config.member.data_dir = PathBuf::from(format!("{}.etcd", config.member.name));
@@ -370,8 +423,19 @@ pub(super) fn resolve(
     }
     config.member.wal_dir =
         Some(config.given.wal_dir.clone()).filter(|dir| !dir.as_os_str().is_empty());
+    let verdicts =
+        [initial(config), listeners(config), token(config, &mut sources.notices), engine(config)];
+    sources.faults.extend(verdicts.into_iter().flat_map(Result::err));
+    defaults_for_zero(config, &mut sources.notices);
+}
+
+fn initial(config: &mut Config) -> Verdict {
     config.cluster.initial =
         parse_initial(&config.given.initial_cluster).map_err(ConfigError::InitialCluster)?;
+    Ok(())
+}
+
+fn listeners(config: &Config) -> Verdict {
     for (flag, urls) in [
         ("listen-peer-urls", &config.listen.peer_urls),
         ("listen-client-urls", &config.listen.client_urls),
@@ -385,12 +449,20 @@ pub(super) fn resolve(
     if let Some(url) = config.listen.client_urls.iter().find(|url| http.contains(url)) {
         return Err(ConfigError::SharedClientUrl(url.to_string()));
     }
+    Ok(())
+}
+
+fn token(config: &mut Config, notices: &mut Vec<Notice>) -> Verdict {
     config.auth.token =
         AuthToken::parse(&config.given.auth_token).map_err(ConfigError::AuthToken)?;
     let unknown = AuthToken::unknown_options(&config.given.auth_token);
     if !unknown.is_empty() {
-        sources.notices.push(Notice::TokenOptionsUnknown { names: unknown.join(", ") });
+        notices.push(Notice::TokenOptionsUnknown { names: unknown.join(", ") });
     }
+    Ok(())
+}
+
+fn engine(config: &mut Config) -> Verdict {
     config.storage.engine = match &*config.given.engine {
         // The data directory may hold another engine, so the options are validated once the member
         // has inspected the directory.
@@ -402,7 +474,6 @@ pub(super) fn resolve(
             engine
         }
     };
-    defaults_for_zero(config, &mut sources.notices);
     Ok(())
 }
 
@@ -483,6 +554,11 @@ fn defaults_for_zero(config: &mut Config, notices: &mut Vec<Notice>) {
     config.compaction.batch_limit =
         positive(config.given.compaction_batch_limit, default.compaction.batch_limit);
 
+    // Go's gRPC pings no more often.
+    if !config.listen.keepalive_interval.is_zero() {
+        config.listen.keepalive_interval =
+            config.listen.keepalive_interval.max(Duration::from_secs(1));
+    }
     let least = Duration::from_millis(100);
     if config.watch.progress_notify_interval < least {
         config.watch.progress_notify_interval = least;

@@ -5,12 +5,12 @@
 //! scalars differently from etcd: `!unsafe 010` would be a number.
 
 use std::borrow::Cow;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use granit_parser::{ErrorKind, Event, Parser, ScanError, Span, Tag};
-use serde_json::{Map, Number, Value};
+use serde_json::{Number, Value};
 
 /// The maximum nesting depth of maps and lists.
 const DEPTH_MAX: usize = 100;
@@ -40,19 +40,104 @@ pub fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, YamlError> {
     }
 }
 
+/// A part of a document, with what its [`Value`] loses: lines, repeated keys, and the typed text.
+#[derive(Clone, Default, Debug)]
+pub(crate) struct Node {
+    pub shape: Shape,
+    pub line: usize,
+    pub has_anchor: bool,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum Shape {
+    /// A value, and its text in the file.
+    Scalar(Value, String),
+    List(Vec<Node>),
+    /// The entries in the order of the file, after those that `<<` adds.
+    Map(Vec<Entry>),
+}
+
+impl Default for Shape {
+    fn default() -> Self {
+        Shape::Scalar(Value::Null, String::new())
+    }
+}
+
+#[derive(Clone, Debug)]
+pub(crate) struct Entry {
+    pub key: String,
+    pub line: usize,
+    pub value: Node,
+}
+
+impl Node {
+    /// For a repeated key, the last value wins.
+    pub fn value(&self) -> Value {
+        match &self.shape {
+            Shape::Scalar(value, _) => value.clone(),
+            Shape::List(items) => items.iter().map(Node::value).collect(),
+            Shape::Map(entries) => entries.iter().map(|it| (&*it.key, it.value.value())).collect(),
+        }
+    }
+
+    /// The entries of a map. Other nodes have none.
+    pub fn entries(&self) -> &[Entry] {
+        if let Shape::Map(entries) = &self.shape { entries } else { &[] }
+    }
+
+    /// How many values this consists of, and how deep its maps and lists are nested.
+    fn size(&self) -> (usize, usize) {
+        let add = |(values, depth): (usize, usize), inner: &Node| {
+            let (more, deep) = inner.size();
+            (values + more, depth.max(deep + 1))
+        };
+        match &self.shape {
+            Shape::Scalar(..) => (1, 0),
+            Shape::List(items) => items.iter().fold((1, 1), add),
+            Shape::Map(entries) => entries.iter().map(|it| &it.value).fold((1, 1), add),
+        }
+    }
+}
+
 /// Parses the first document of `text`, or returns null if there is none. For a duplicate key, the
 /// last value wins.
 pub fn parse(text: &str) -> Result<Value, YamlError> {
+    Ok(documents(text)?.first().map(Node::value).unwrap_or_default())
+}
+
+/// Parses all documents. etcd reads only the first, so an error in a later one merely ends that.
+pub(crate) fn documents(text: &str) -> Result<Vec<Node>, YamlError> {
     let mut text = text.trim_end_matches('\u{feff}').to_owned();
     for _ in 0..REPAIRS_MAX {
-        match first_document(&text) {
+        match build(&text) {
             Err(YamlError::Syntax(error)) => {
                 text = repair(&text, &error).ok_or(YamlError::Syntax(error))?
             }
             parsed => return parsed,
         }
     }
-    first_document(&text)
+    build(&text)
+}
+
+/// Writes `text` as a scalar that reads back as the same text, as a value of a map in block style.
+pub fn scalar_of(text: &str) -> String {
+    let is_plain = text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '/')
+        && text.bytes().all(|it| it.is_ascii_alphanumeric() || b"_./:=,@+-[]".contains(&it))
+        && !text.ends_with(':')
+        && resolve(text).is_string();
+    if is_plain { text.to_owned() } else { quoted(text) }
+}
+
+/// Writes `text` in double quotes.
+pub fn quoted(text: &str) -> String {
+    let escaped = text.chars().map(|c| match c {
+        '"' | '\\' => format!("\\{c}"),
+        _ if c.is_control() || "\u{2028}\u{2029}\u{feff}\u{fffe}\u{ffff}".contains(c) => {
+            format!("\\u{:04x}", u32::from(c))
+        }
+        _ => c.to_string(),
+    });
+    format!("\"{}\"", String::from_iter(escaped))
 }
 
 /// Returns the text with `error` fixed, if the error is harmless. etcd accepts a comment without a
@@ -85,133 +170,134 @@ fn repair(text: &str, error: &ScanError) -> Option<String> {
     }
 }
 
-fn first_document(text: &str) -> Result<Value, YamlError> {
+fn build(text: &str) -> Result<Vec<Node>, YamlError> {
     // These options match libyaml, from which etcd's parser derives.
     let options = granit_parser::options! {
         strict_indentation: false,
         bom_inside_document_as_content: true,
         block_scalar_eof_without_line_feed: true,
     };
-    let mut builder = Builder::default();
+    let (mut builder, mut is_first) = (Builder::default(), true);
     for event in Parser::new_from_str_with_options(text, options) {
-        let (event, span) = event.map_err(YamlError::Syntax)?;
-        if matches!(event, Event::DocumentEnd { .. }) {
-            break;
+        let taken = event.map_err(YamlError::Syntax).and_then(|(event, Span { start, .. })| {
+            is_first &= !matches!(event, Event::DocumentEnd { .. });
+            let (line, column) = (start.line(), start.col() + 1);
+            builder.take(event, line).map_err(|what| YamlError::Structure { what, line, column })
+        });
+        match taken {
+            Ok(()) => {}
+            Err(error) if is_first => return Err(error),
+            Err(_) => break,
         }
-        builder.take(event).map_err(|what| {
-            let Span { start, .. } = span;
-            YamlError::Structure { what, line: start.line(), column: start.col() + 1 }
-        })?;
     }
-    Ok(builder.root.unwrap_or_default())
+    while !builder.open.is_empty() && builder.end().is_ok() {}
+    Ok(builder.documents)
 }
 
-/// A map or list that has not been closed yet, with its anchor ID or 0.
-enum Open {
-    List(Vec<Value>, usize),
-    Map { map: Map<String, Value>, merged: Map<String, Value>, key: Option<String>, anchor: usize },
+/// A map or list that has not been closed yet.
+struct Open {
+    node: Node,
+    /// Its anchor ID, or 0.
+    anchor: usize,
+    /// The key that awaits its value, and its line.
+    key: Option<(String, usize)>,
+    merged: Vec<Entry>,
 }
 
-/// Builds a value from parser events.
+/// Builds documents from parser events.
 #[derive(Default)]
 struct Builder {
     open: Vec<Open>,
-    anchors: HashMap<usize, Value>,
+    anchors: HashMap<usize, Node>,
     values: usize,
-    root: Option<Value>,
+    documents: Vec<Node>,
 }
 
 impl Builder {
-    fn take(&mut self, event: Event<'_>) -> Result<(), &'static str> {
+    fn take(&mut self, event: Event<'_>, line: usize) -> Result<(), &'static str> {
+        let node = |shape| Node { shape, line, has_anchor: false };
         match event {
-            Event::Scalar { value, style, anchor_id, tag, .. } => {
-                self.put(scalar(&value, style.is_plain(), tag.as_deref())?, anchor_id)
+            Event::Scalar { value: text, style, anchor_id, tag, .. } => {
+                let value = scalar(&text, style.is_plain(), tag.as_deref())?;
+                self.put(node(Shape::Scalar(value, text.to_string())), anchor_id)
             }
             Event::Alias { anchor_id: anchor, .. } => {
-                let value = self.anchors.get(&anchor).ok_or("an alias inside its own anchor")?;
-                let (values, depth) = size(value);
+                let node = self.anchors.get(&anchor).ok_or("an alias inside its own anchor")?;
+                let (values, depth) = node.size();
                 self.values += values;
                 if self.open.len() + depth > DEPTH_MAX {
                     return Err(TOO_DEEP);
                 }
-                let value = value.clone();
-                self.put(value, 0)
+                let node = node.clone();
+                self.put(node, 0)
             }
-            Event::SequenceStart { anchor_id: anchor, .. } => {
-                self.begin(Open::List(Vec::new(), anchor))
+            Event::SequenceStart { anchor_id, .. } => {
+                self.begin(node(Shape::List(Vec::new())), anchor_id)
             }
-            Event::MappingStart { anchor_id: anchor, .. } => {
-                self.begin(Open::Map { map: Map::new(), merged: Map::new(), key: None, anchor })
+            Event::MappingStart { anchor_id, .. } => {
+                self.begin(node(Shape::Map(Vec::new())), anchor_id)
             }
-            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => match self.open.pop() {
-                Some(Open::List(items, anchor)) => self.put(Value::Array(items), anchor),
-                Some(Open::Map { map, mut merged, anchor, .. }) => {
-                    merged.extend(map);
-                    self.put(Value::Object(merged), anchor)
-                }
-                None => Ok(()),
-            },
+            Event::SequenceEnd { .. } | Event::MappingEnd { .. } => self.end(),
             _ => Ok(()),
         }
     }
 
-    fn begin(&mut self, open: Open) -> Result<(), &'static str> {
+    fn begin(&mut self, node: Node, anchor: usize) -> Result<(), &'static str> {
         if self.open.len() == DEPTH_MAX {
             return Err(TOO_DEEP);
         }
-        self.open.push(open);
+        self.open.push(Open { node, anchor, key: None, merged: Vec::new() });
         Ok(())
     }
 
-    fn put(&mut self, value: Value, anchor: usize) -> Result<(), &'static str> {
+    fn end(&mut self) -> Result<(), &'static str> {
+        let Some(Open { mut node, anchor, mut merged, .. }) = self.open.pop() else {
+            return Ok(());
+        };
+        if let Shape::Map(entries) = &mut node.shape {
+            // The map's own keys win, and then the first merged map that has a key.
+            let mut seen = HashSet::<String>::from_iter(entries.iter().map(|it| it.key.clone()));
+            merged.retain(|it| seen.insert(it.key.clone()));
+            entries.splice(..0, merged);
+        }
+        self.put(node, anchor)
+    }
+
+    fn put(&mut self, mut node: Node, anchor: usize) -> Result<(), &'static str> {
         self.values += 1;
         if self.values > VALUES_MAX {
             return Err("too many values");
         }
         if anchor != 0 {
-            self.anchors.insert(anchor, value.clone());
+            self.anchors.insert(anchor, node.clone());
+            node.has_anchor = true;
         }
-        match self.open.last_mut() {
-            None => self.root = Some(value),
-            Some(Open::List(items, _)) => items.push(value),
-            Some(Open::Map { map, merged, key, .. }) => match key.take() {
-                None => *key = Some(name(value)?),
-                Some(key) if key == "<<" => merge(value, merged)?,
-                Some(key) => {
-                    map.insert(key, value);
-                }
-            },
+        let Some(open) = self.open.last_mut() else {
+            self.documents.push(node);
+            return Ok(());
+        };
+        match (&mut open.node.shape, open.key.take()) {
+            (Shape::List(items), _) => items.push(node),
+            (_, None) => open.key = Some((name(node.value())?, node.line)),
+            (_, Some((key, _))) if key == "<<" => merge(node, &mut open.merged)?,
+            (Shape::Map(entries), Some((key, line))) => {
+                entries.push(Entry { key, line, value: node });
+            }
+            (Shape::Scalar(..), _) => unreachable!("only maps and lists are opened"),
         }
         Ok(())
     }
 }
 
-/// Applies a merge key (`<<`). If its value is a list of maps, the first map that has a key wins.
-fn merge(value: Value, merged: &mut Map<String, Value>) -> Result<(), &'static str> {
-    match value {
-        Value::Object(map) => {
-            for (key, value) in map {
-                merged.entry(key).or_insert(value);
-            }
-            Ok(())
-        }
-        Value::Array(maps) => maps.into_iter().try_for_each(|map| merge(map, merged)),
-        Value::Null => Ok(()),
-        _ => Err("`<<` takes a map, or a list of them"),
+/// Collects the entries of a merge key (`<<`), those that take precedence first.
+fn merge(node: Node, merged: &mut Vec<Entry>) -> Result<(), &'static str> {
+    match node.shape {
+        Shape::Map(entries) => merged.extend(entries.into_iter().rev()),
+        Shape::List(maps) => return maps.into_iter().try_for_each(|map| merge(map, merged)),
+        Shape::Scalar(Value::Null, _) => {}
+        Shape::Scalar(..) => return Err("`<<` takes a map, or a list of them"),
     }
-}
-
-/// How many values `value` consists of, and how deep its maps and lists are nested.
-fn size(value: &Value) -> (usize, usize) {
-    let add = |(values, depth): (usize, usize), inner| {
-        let (more, deep) = size(inner);
-        (values + more, depth.max(deep + 1))
-    };
-    match value {
-        Value::Array(items) => items.iter().fold((1, 1), add),
-        Value::Object(map) => map.values().fold((1, 1), add),
-        _ => (1, 0),
-    }
+    Ok(())
 }
 
 /// Converts a value to a map key.
@@ -331,6 +417,16 @@ mod tests {
         assert_eq!(parse(text).expect("YAML"), expected);
         assert_eq!(parse("# nothing\n\n").expect("YAML"), Value::Null);
         assert_eq!(parse("a: 1\n---\nb: 2\n").expect("YAML"), json!({"a": 1}));
+    }
+
+    #[test]
+    fn written_text_reads_back() {
+        for text in
+            ["", "01", "no", "~", "a: b", "a #b", "*", "x:", "[::1]", "\"\\\n\u{85}\u{feff}ö"]
+        {
+            assert_eq!(parse(&format!("k: {}", scalar_of(text))).unwrap(), json!({ "k": text }));
+        }
+        assert_eq!(scalar_of("a=https://[::1]:1,b=http://b:2"), "a=https://[::1]:1,b=http://b:2");
     }
 
     #[test]

@@ -103,6 +103,9 @@ pub(super) struct Signs {
     pub unsynced_entries: u64,
     pub data_differs: bool,
     pub tls_files_unusable: bool,
+    pub config_file_unusable: bool,
+    /// The keys of the configuration file whose changes wait for a restart.
+    pub restart_pending: Vec<String>,
     /// The Unix time at which the current write to the audit log began.
     pub audit_pending_since: Option<f64>,
     pub audit_dropped: bool,
@@ -400,6 +403,10 @@ impl Metrics {
                 unsynced_entries: number("quorate_wal_unsynced_entries") as u64,
                 data_differs: is_set("quorate_member_diverged") || is_set("quorate_members_differ"),
                 tls_files_unusable: is_set("quorate_tls_files_unusable"),
+                config_file_unusable: is_set("quorate_config_file_unusable"),
+                restart_pending: labels("quorate_config_restart_pending", "key")
+                    .map(str::to_owned)
+                    .collect(),
                 audit_pending_since: positive("quorate_audit_pending_since_timestamp_seconds"),
                 audit_dropped: is_set("quorate_audit_lines_dropped_total"),
                 audit_refused: is_set("quorate_audit_requests_refused_total"),

@@ -301,6 +301,7 @@ mod tests {
 
     #[test]
     fn bytes_in_one_direction_prove_no_connection() {
+        needs::require!(Slow);
         assert_judged(Link { gauge: 0, sends: true, receives: false, answers: true }, false);
         assert_judged(Link { gauge: 0, sends: false, receives: true, answers: true }, false);
     }
@@ -326,6 +327,7 @@ mod tests {
 
     #[test]
     fn a_gauge_that_stays_at_1_keeps_no_dead_member_alive() {
+        needs::require!(Slow);
         assert_judged(Link { gauge: 1, sends: false, receives: false, answers: false }, false);
         assert_judged(Link { gauge: 1, sends: true, receives: true, answers: false }, true);
     }

@@ -14,7 +14,8 @@ fn main() {
 
 /// Returns the commit, with `-dirty` if the program's sources differ from it.
 fn commit() -> Option<String> {
-    const SOURCES: [&str; 4] = ["Cargo.lock", "Cargo.toml", "engines", "src"];
+    const RULES: &str = "deploy/helm/quorate/files/quorate.rules.yml";
+    const SOURCES: [&str; 5] = ["Cargo.lock", "Cargo.toml", "engines", "src", RULES];
     // Sources that lie within another repository must not get its commit.
     git(&["rev-parse", "--show-prefix"]).filter(String::is_empty)?;
     let heads = ["HEAD", "logs/HEAD"].map(|name| git(&["rev-parse", "--git-path", name]));

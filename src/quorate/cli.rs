@@ -1,14 +1,12 @@
 //! Dispatches the command line to one of the binary's programs, and determines the exit code.
 
-use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::io::Write;
-use std::net::UdpSocket;
 use std::path::Path;
 use std::process::ExitCode;
 
 use quorate_config::flags::shown_args;
-use quorate_config::{Asked, Config, ConfigError, Notice, Surroundings, Telling, help};
+use quorate_config::{Config, ConfigError, Notice, Reload, Surroundings, Telling, help};
 use quorate_telemetry::logging::{self, LogError, Logging};
 
 pub use quorate_core::cluster::membership::{ETCD_VERSION, server_version};
@@ -18,6 +16,16 @@ pub use quorate_core::cluster::membership::{ETCD_VERSION, server_version};
 pub enum Program<'a> {
     /// A member, with these flags.
     Serve(&'a [String]),
+    /// The check of a configuration file, with these arguments.
+    Config(&'a [String]),
+    /// The writer of a secure cluster's files, with these arguments.
+    Init(&'a [String]),
+    /// The issuer of certificates, with these arguments.
+    Cert(&'a [String]),
+    /// The web console for any cluster, with these arguments.
+    Console(&'a [String]),
+    /// The rehearsal of the move from etcd, with these arguments.
+    Rehearse(&'a [String]),
     /// The benchmark, with these arguments.
     Bench(&'a [String]),
     /// A cluster on this machine, with these arguments.
@@ -42,6 +50,11 @@ pub enum Program<'a> {
 pub fn program(args: &[String]) -> Program<'_> {
     match args.first().map(String::as_str) {
         Some("serve") => Program::Serve(&args[1..]),
+        Some("config") => Program::Config(&args[1..]),
+        Some("init") => Program::Init(&args[1..]),
+        Some("cert") => Program::Cert(&args[1..]),
+        Some("console") => Program::Console(&args[1..]),
+        Some("rehearse") => Program::Rehearse(&args[1..]),
         Some("bench") => Program::Bench(&args[1..]),
         Some("local-cluster") => Program::LocalCluster(&args[1..]),
         Some("engines") => Program::Engines(&args[1..]),
@@ -114,13 +127,13 @@ pub fn run_raw(raw: &[OsString], serve: fn(Config, Logging) -> ExitCode) -> Exit
         return ExitCode::from(2);
     }
     match program {
-        // `Program` is a stable public enum, so it cannot gain a variant for this command.
-        Program::Serve([first, rest @ ..]) if first == "console" => {
-            quorate_ctl::run_console(&Vec::from_iter(rest.iter().map(OsString::from)))
+        Program::Console(args) => {
+            quorate_ctl::run_console(&Vec::from_iter(args.iter().map(OsString::from)))
         }
-        Program::Serve([first, rest @ ..]) if first == "rehearse" => {
-            quorate_rehearse::run(rest, crate::daemon::DRY_RUN)
-        }
+        Program::Rehearse(args) => quorate_rehearse::run(args, crate::daemon::DRY_RUN),
+        Program::Config(args) => crate::config_command::run(args),
+        Program::Init(args) => quorate_init::run_init(args),
+        Program::Cert(args) => quorate_init::run_cert(args),
         Program::Serve(flags) => {
             answer_first_word(args, serve).unwrap_or_else(|| start(args, flags, serve))
         }
@@ -186,22 +199,24 @@ fn end_by_signals() {
 }
 
 fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCode) -> ExitCode {
-    let surroundings = Surroundings { env: environment(), default_host: &default_host };
-    let mut notices = Vec::new();
-    let mut config = match quorate_config::load(flags, &surroundings, &mut notices) {
-        Ok(Asked::Serve(config)) => config,
-        Ok(Asked::Help) => {
-            say(std::io::stderr(), help::USAGE);
-            say(std::io::stdout(), &help::help());
-            return ExitCode::SUCCESS;
-        }
-        Ok(Asked::Version) => {
-            say(std::io::stdout(), &versions());
-            return ExitCode::SUCCESS;
-        }
-        Err(error) => return refuse(args, &error, &notices),
-    };
+    let (loaded, faults) = quorate_config::examine(flags, &Surroundings::of_process());
+    let (mut config, notices) = (loaded.config.clone(), loaded.notices.clone());
+    if let Some(error) = faults.first() {
+        return refuse(args, error, &notices);
+    }
+    if config.given.help {
+        say(std::io::stderr(), help::USAGE);
+        say(std::io::stdout(), &help::help());
+        return ExitCode::SUCCESS;
+    }
+    if config.given.version {
+        say(std::io::stdout(), &versions());
+        return ExitCode::SUCCESS;
+    }
     config.is_called_etcd = is_called_etcd(args);
+    if loaded.file().is_some() {
+        config.reload = Some(Reload { args: flags.to_vec(), loaded }.into());
+    }
     let logging = match install_log(args, &config) {
         Ok(logging) => logging,
         Err(error) => {
@@ -214,7 +229,7 @@ fn start(args: &[String], flags: &[String], serve: fn(Config, Logging) -> ExitCo
         tracing::warn!("{warning}");
     }
     log_args(args);
-    serve(*config, logging)
+    serve(config, logging)
 }
 
 /// Runs a proxy. It logs to stderr in a member's format, and ignores log settings in the
@@ -351,28 +366,6 @@ pub fn versions() -> String {
 fn say(mut stream: impl Write, text: &str) {
     let _ = stream.write_all(text.as_bytes());
     let _ = stream.flush();
-}
-
-/// Returns the environment, without variables that are not Unicode, since those cannot be settings.
-fn environment() -> BTreeMap<String, String> {
-    std::env::vars_os()
-        .filter_map(|(name, value)| Some((name.into_string().ok()?, value.into_string().ok()?)))
-        .collect()
-}
-
-/// Returns this machine's source address on its default route, preferring IPv4.
-fn default_host() -> Result<String, String> {
-    // Connecting a UDP socket sends nothing: it only selects the route and thus the source address.
-    // The destinations are in ranges reserved for documentation.
-    let from = |own: &str, to: &str| -> std::io::Result<std::net::IpAddr> {
-        let socket = UdpSocket::bind(own)?;
-        socket.connect(to)?;
-        Ok(socket.local_addr()?.ip())
-    };
-    from("0.0.0.0:0", "192.0.2.1:9")
-        .or_else(|_| from("[::]:0", "[2001:db8::1]:9"))
-        .map(|ip| ip.to_string())
-        .map_err(|error| format!("could not find default route: {error}"))
 }
 
 #[cfg(test)]

@@ -23,6 +23,9 @@ fn program() -> Command {
     let tools = [
         Command::new("serve").args(member_flags()).disable_help_flag(true),
         Command::new("local-cluster").args(flags_in(crate::local_cluster::USAGE)),
+        crate::config_command::command().name("config"),
+        quorate_init::init_command().name("init"),
+        quorate_init::cert_command().name("cert"),
         quorate_rehearse::command().name("rehearse"),
         engine_built_in::list::command().name("engines"),
         quorate_bench::command().name("bench"),

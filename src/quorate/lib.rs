@@ -15,6 +15,8 @@
 
 pub mod cli;
 mod completion;
+#[doc(hidden)]
+pub mod config_command;
 pub mod daemon;
 #[doc(hidden)]
 pub mod local_cluster;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use engine_api::Options;
 use engine_built_in::BuiltIn;
 use engine_shared::compression;
-use quorate_config::{Asked, Config, Surroundings, Url, file, yaml};
+use quorate_config::{Config, Loaded, Surroundings, Url, examine};
 
 use crate::arguments::{DEFAULT_CLUSTER, DEFAULT_NAME, DEFAULT_TOKEN, MemberArgs};
 use crate::error::UtlError;
@@ -21,24 +21,19 @@ impl MemberFile {
     /// Reads `--config-file`, if it is given, as the member's start does.
     pub fn of(given: &MemberArgs) -> Result<Option<Self>, UtlError> {
         let Some(path) = given.config_file.clone() else { return Ok(None) };
-        let env = std::env::vars_os().filter_map(|(name, value)| {
-            Some((name.into_string().ok()?, value.into_string().ok()?))
-        });
-        let default_host = &|| Err("a restore needs the URLs in the file".to_owned());
+        let mut surroundings = Surroundings::of_process();
+        surroundings.default_host = &|| Err("a restore needs the URLs in the file".to_owned());
         // A variable must not silently replace the file's store.
-        let env = env.filter(|(name, _)| name != STORE_VARIABLE);
+        surroundings.env.remove(STORE_VARIABLE);
         let flag = format!("--config-file={}", path.display());
-        let surroundings = Surroundings { env: env.collect(), default_host };
         let refused = |what: String| UtlError::Refused(format!("--config-file: {what}"));
-        let config = match quorate_config::load(&[flag], &surroundings, &mut Vec::new()) {
-            Ok(Asked::Serve(config)) => config,
-            Ok(_) => return Err(refused("it describes no member".to_owned())),
-            Err(error) => return Err(refused(error.to_string())),
-        };
+        let (Loaded { config, origins, .. }, faults) = examine(&[flag], &surroundings);
+        if let Some(error) = faults.first() {
+            return Err(refused(error.to_string()));
+        }
+        let config = Box::new(config);
         let (path_shown, name) = (path.display(), &config.member.name);
-        let bytes = std::fs::read(&path).unwrap_or_default();
-        let keys = file::keys(&path, &yaml::decode(&bytes).unwrap_or_default()).unwrap_or_default();
-        if !keys.iter().any(|key| key == "name" || key == "data-dir") {
+        if !origins.contains_key("name") && !origins.contains_key("data-dir") {
             return Err(refused(format!(
                 "{path_shown} has neither `name` nor `data-dir`: give the file with which the member starts"
             )));

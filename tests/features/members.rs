@@ -428,6 +428,7 @@ fn a_leader_answers_the_other_members_as_etcd_does() {
 
 #[test]
 fn without_a_leader_each_call_says_so_in_its_way() {
+    needs::require!(Slow);
     run(async {
         // These are etcd's answers. `faults::cluster::failover` has those of the default.
         let options = Options::default().with(&["--fast-failover=false"]);

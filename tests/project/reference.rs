@@ -89,7 +89,7 @@ Each setting can also be an environment variable, or a key in the YAML file of `
 The tables name a key only where it differs from the flag. A dot in a key stands for nesting. Beside
 a configuration file, etcd's flags and variables are ignored. Among Quorate's own, a flag outranks a
 variable, which outranks the file.
-[config/single.yml](../../config/single.yml) is a complete file, with the risks of each setting.
+In [a file](../configuration.md), durations and sizes take units.
 ";
 
 #[test]
@@ -178,7 +178,8 @@ fn sections(name: &str, command: &Command, seen: &mut BTreeMap<[String; 3], Stri
 const COMMANDS_HEAD: &str = "\
 # Commands
 
-The commands and flags of [ctl](#quorate-ctl), [console](#quorate-console), [utl](#quorate-utl),
+The commands and flags of [config](#quorate-config), [init](#quorate-init), [cert](#quorate-cert),
+[ctl](#quorate-ctl), [console](#quorate-console), [utl](#quorate-utl),
 [bench](#quorate-bench), the [gateway](#quorate-gateway) and the [gRPC proxy](#quorate-grpc-proxy).
 The flags of a command also apply to its subcommands, and `--help` shows its usage line.
 [Server flags](flags.md) has the flags of a member, and the [rules for flags](flag-syntax.md) say how
@@ -189,6 +190,9 @@ values are written. For `quorate local-cluster`, `quorate engines` and `ctl` wit
 #[test]
 fn the_page_of_commands_is_current() {
     let tools = [
+        ("config", quorate::config_command::command()),
+        ("init", quorate_init::init_command()),
+        ("cert", quorate_init::cert_command()),
         ("ctl", quorate_ctl::command()),
         ("console", quorate_ctl::console_command()),
         ("rehearse", quorate_rehearse::command()),
@@ -224,6 +228,15 @@ types, labels and buckets, so its dashboards and alerts work unchanged. Those ma
 exist on a member only for that reason. The metrics of Go's runtime are left out, except for two
 about threads and CPUs. The [proxies](../proxies.md) serve metrics of their own.
 ";
+
+#[test]
+fn the_secure_example_is_what_init_writes() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/secure.yml");
+    if env::var_os("REWRITE_REFERENCE").is_some() {
+        fs::write(&path, quorate_init::example()).unwrap();
+    }
+    assert_eq!(fs::read_to_string(path).unwrap(), quorate_init::example(), "Run: {REWRITE}");
+}
 
 #[test]
 fn the_page_of_metrics_is_current() {

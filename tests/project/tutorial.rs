@@ -24,11 +24,12 @@ use crate::kit::process::{binary, http, wait_for};
 
 const PAGE: &str = include_str!("../../docs/tutorial.md");
 
-/// The page's client ports, then its peer ports.
-const PORTS: [u16; 6] = [2401, 2402, 2403, 2501, 2502, 2503];
+/// The page's client ports, then its peer and metrics ports, and that of Prometheus.
+const PORTS: [u16; 10] = [2401, 2402, 2403, 2501, 2502, 2503, 2601, 2602, 2603, 2690];
 
 /// The commands that change nothing.
-const READS: [&str; 4] = ["grep ", "ctl get ", "ctl history ", "ctl endpoint health"];
+const READS: [&str; 5] =
+    ["grep ", "promtool query ", "ctl get ", "ctl history ", "ctl endpoint health"];
 
 /// The line that the shell prints after each block.
 const DONE: &str = "-- done --\n";
@@ -57,7 +58,7 @@ fn steps(page: &str) -> Vec<Step> {
 }
 
 /// The page for a cluster on `addresses`, which stand for [`PORTS`].
-fn page_for(addresses: &[SocketAddr; 6]) -> String {
+fn page_for(addresses: &[SocketAddr; 10]) -> String {
     let id = |peer_port: u16| {
         let id = member_id(&[format!("http://127.0.0.1:{peer_port}")], "quorate-local", None);
         format!("{:x}", id.0)
@@ -195,8 +196,8 @@ impl Drop for Shell {
 
 #[test]
 fn the_commands_print_what_the_page_shows() {
-    needs::require!(Slow, Program("bash"));
-    let addresses: [SocketAddr; 6] = std::array::from_fn(|_| free_address());
+    needs::require!(Slow, Program("bash"), Program("prometheus"), Program("promtool"));
+    let addresses: [SocketAddr; 10] = std::array::from_fn(|_| free_address());
     let steps = steps(&page_for(&addresses));
     assert!(steps.iter().any(|step| matches!(step, Step::Open(_))), "no link to the console");
     let temp = tempfile::tempdir().unwrap();

@@ -151,6 +151,7 @@ fn reclaim(engine: &Rc<Compressed>, client: &Rc<RefCell<Client>>) -> bool {
 
 #[test]
 fn any_power_loss_leaves_the_state_after_a_batch() {
+    needs::require!(Slow);
     let seed = seeded::seed("ENGINE_SEED");
     let client = Client { rng: Rng::new(seed), states: vec![Rows::new()], kind: 0, next_key: 0 };
     let (client, mut rng) = (Rc::new(RefCell::new(client)), Rng::new(!seed));

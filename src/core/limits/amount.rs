@@ -31,6 +31,11 @@ pub(super) fn parse(measure: Measure, text: &str, quota: Option<u64>) -> Result<
     }
 }
 
+/// Parses a number of bytes, such as `512MiB` or `1.5 GB`.
+pub fn size(text: &str) -> Option<u64> {
+    parse(Measure::Bytes, text, None).ok().map(|bytes| bytes as u64)
+}
+
 /// Checks the range of `value`, and rounds it unless it is a rate. If `is_whole` is set, a value
 /// that would need rounding is an error.
 fn finished(measure: Measure, value: f64, is_whole: bool) -> Result<f64, String> {

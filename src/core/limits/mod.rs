@@ -22,6 +22,7 @@ mod storage;
 #[cfg(test)]
 mod tests;
 
+pub use amount::size;
 pub use demand::{Action, Charge, Client, Operation, Operations, is_exempt, operations_of_txn};
 pub use ledger::{Ledger, Tally, stored_bytes};
 pub use rates::{Buckets, WAIT_MAX};

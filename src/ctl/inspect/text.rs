@@ -2,24 +2,23 @@
 //! cannot control a terminal or forge a line.
 
 use std::fmt::Write as _;
-use std::time::Duration;
 
 use bytes::Bytes;
 use console::Style;
 use icu_normalizer::ComposingNormalizerBorrowed;
 use icu_properties::CodePointSetData;
 use icu_properties::props::DefaultIgnorableCodePoint;
+use imara_diff::{Algorithm, Diff, Hunk, InternedInput};
 use quorate_flags::amount::binary_size;
 use quorate_inspect::span::shared_length;
 use quorate_inspect::{Change, Value};
-use similar::{ChangeTag, TextDiff};
 
 use super::object_text::{ObjectChange, has_secret};
 use crate::failure::Failure;
 use crate::output::is_printable;
 
-/// The timeout after which the line diff falls back to a non-minimal result.
-const DIFF_TIME: Duration = Duration::from_secs(1);
+/// The unchanged lines that a diff shows around a change.
+const CONTEXT_LINES: usize = 2;
 /// The limits of a preview: characters per line, and lines per value.
 const BRIEF_LETTERS: usize = 100;
 pub const BRIEF_LINES: usize = 8;
@@ -152,22 +151,34 @@ pub fn line_diff(before: &str, after: &str) -> Vec<(char, String)> {
         "" => Vec::new(),
         text => text.split('\n').collect(),
     });
-    let diff = TextDiff::configure().timeout(DIFF_TIME).diff_slices(&before, &after);
+    let mut input = InternedInput::<&str>::default();
+    input.update_before(before.iter().copied());
+    input.update_after(after.iter().copied());
+    // Its heuristics give up a minimal result where that would take long.
+    let hunks = Vec::from_iter(Diff::compute(Algorithm::Myers, &input).hunks());
+    let span = |range: &std::ops::Range<u32>| range.start as usize..range.end as usize;
+    let is_near =
+        |a: &Hunk, b: &Hunk| (b.before.start - a.before.end) as usize <= 2 * CONTEXT_LINES;
     let mut lines = Vec::new();
-    for group in diff.grouped_ops(2) {
-        if !lines.is_empty() {
-            lines.push(('.', "..".to_owned()));
+    let mut add = |sign, texts: &[&str]| {
+        lines.extend(texts.iter().map(|text| {
+            let parts = text.split('\t').map(|part| escaped_letters(part.as_bytes(), false));
+            (sign, with_visible_end(parts.collect::<Vec<_>>().join("\t")))
+        }));
+    };
+    for (number, group) in hunks.chunk_by(is_near).enumerate() {
+        if number > 0 {
+            add('.', &[".."]);
         }
-        for change in group.iter().flat_map(|op| diff.iter_changes(op)) {
-            let sign = match change.tag() {
-                ChangeTag::Equal => ' ',
-                ChangeTag::Delete => '-',
-                ChangeTag::Insert => '+',
-            };
-            let parts =
-                change.value().split('\t').map(|part| escaped_letters(part.as_bytes(), false));
-            lines.push((sign, with_visible_end(parts.collect::<Vec<_>>().join("\t"))));
+        let mut next = span(&group[0].before).start.saturating_sub(CONTEXT_LINES);
+        for hunk in group {
+            let removed = span(&hunk.before);
+            add(' ', &before[next..removed.start]);
+            next = removed.end;
+            add('-', &before[removed]);
+            add('+', &after[span(&hunk.after)]);
         }
+        add(' ', &before[next..before.len().min(next + CONTEXT_LINES)]);
     }
     lines
 }

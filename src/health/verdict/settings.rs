@@ -23,6 +23,14 @@ pub(super) fn membership(cluster: &Cluster, evidence: &mut Evidence) {
     }
     for (member, _) in cluster.inside() {
         peer_urls(cluster, member, evidence);
+        let pending = member.metrics.as_ref().map(|it| it.signs.restart_pending.join(", "));
+        if let Some(keys) = pending.filter(|keys| !keys.is_empty()) {
+            let problem = warning(
+                format!("{} has changed settings that wait for a restart: {keys}", member.called()),
+                "Restart the members one at a time. Or undo the change, and reload the file.",
+            );
+            evidence.refute(problem.of(member));
+        }
         let is_alone = member.metrics.as_ref().is_some_and(|it| it.signs.started_alone);
         if is_alone && cluster.members.len() == 1 {
             let title = format!(

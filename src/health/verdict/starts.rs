@@ -22,6 +22,14 @@ pub(super) fn obstacles(cluster: &Cluster, evidence: &mut Evidence) {
             );
             evidence.object(problem.of(member));
         }
+        if signs.config_file_unusable {
+            let problem = warning(
+                format!("{name} cannot use its changed configuration file"),
+                "Its earlier settings stay in force, but it would not start again. On its machine, \
+                 `quorate config check FILE` says what is wrong. Correct the file, and reload it.",
+            );
+            evidence.object(problem.of(member));
+        }
         if signs.limits.file_unusable {
             let problem = warning(
                 format!("{name} cannot use its changed limits file"),

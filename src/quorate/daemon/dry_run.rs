@@ -21,7 +21,7 @@ pub(crate) const DRY_RUN: Daemon = Daemon {
 
 /// Returns `config` with `scratch` as its data directory, because `--auto-tls` writes certificates
 /// there.
-fn within(config: &Config, scratch: &Path) -> Config {
+pub(super) fn within(config: &Config, scratch: &Path) -> Config {
     let mut config = config.clone();
     config.member.data_dir = scratch.to_owned();
     config
@@ -30,7 +30,7 @@ fn within(config: &Config, scratch: &Path) -> Config {
 fn check(config: &Config) -> Result<Vec<String>, StartError> {
     start::tokens(config)?;
     assembly::limits_file(config).map_err(StartError::Refused)?;
-    ports::check_certificates(config)?;
+    ports::check_certificates(config, Metrics::global())?;
     tls::client_for_peers(config, Metrics::global())?;
     Ok(tls::faults(config, Metrics::global())?)
 }

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use quorate_config::ConfigError;
+use quorate_config::{ConfigError, Loaded};
 use quorate_core::cluster::membership::REPLACE_MEMBER;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_server::api::listener::BindError;
@@ -19,7 +19,7 @@ use quorate_telemetry::logging::with_causes;
 
 /// The step that failed, and its reason.
 #[derive(thiserror::Error, Debug)]
-pub(super) enum StartError {
+pub(crate) enum StartError {
     #[error("{0}")]
     Refused(String),
     /// The data is damaged, and no repair is possible.
@@ -65,7 +65,26 @@ pub(super) enum StartError {
     },
 }
 
+/// The flags that a message names.
+pub(super) fn flags_in(message: &str) -> Vec<&str> {
+    let words = message.split(|c: char| !c.is_ascii_alphanumeric() && c != '-');
+    words.filter_map(|word| word.strip_prefix("--")).collect()
+}
+
 impl StartError {
+    /// Like [`Self::with_remedy`], but begins with the key in the file that is to blame, if any.
+    pub(super) fn located(&self, loaded: Option<&Loaded>) -> String {
+        let text = self.with_remedy();
+        let flags = match self {
+            Self::Config(error) => error.flags(),
+            Self::Tls(_) => flags_in(&text),
+            Self::Refused(_) if text.starts_with("invalid --") => flags_in(&text),
+            _ => Vec::new(),
+        };
+        let place = loaded.and_then(|loaded| loaded.place(&flags));
+        place.map_or(text.clone(), |place| format!("{place}: {text}"))
+    }
+
     /// Returns the damage that caused this error, if a repair can fix it.
     pub(super) fn finding(&self) -> Option<Finding> {
         match self {

@@ -3,7 +3,7 @@
 //! [`run`] starts the member (`start`: data directory, actors, ports), serves until a signal or a
 //! failure (`serve`), and returns the exit code. If `serve` or `crash` detects damage, `restart`
 //! executes the program again. The new start repairs the member, while `standby` responds to its
-//! clients.
+//! clients. `preflight` makes the start's checks alone, for `config check` and for `reload`.
 
 mod available_memory;
 mod console;
@@ -19,14 +19,17 @@ mod listeners;
 mod memory;
 mod open;
 mod ports;
+pub(crate) mod preflight;
 mod proxy;
 mod reexec;
+mod reload;
 mod report;
 mod restart;
 mod serve;
 mod space;
 mod standby;
 mod start;
+mod top_metrics;
 
 use std::mem::ManuallyDrop;
 use std::process::ExitCode;
@@ -61,7 +64,7 @@ enum ExitReason {
 /// Like etcd, the process terminates by the signal that stopped it. The exit code is 1 if the
 /// member fails at startup or later. That includes damage in a running member, unless the program
 /// has called [`enable_reexec`].
-pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
+pub fn run(mut config: Config, logging: Logging) -> ExitCode {
     crash::end_on_panic();
     if let Err(error) = signals::end_first_process() {
         tracing::warn!(%error, "signals do not end this process before it serves");
@@ -73,6 +76,7 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
     memory::use_small_pages();
     config.memory_limit = available_memory::limit();
     let ended = run_to_end(async {
+        let running = reload::follow(&config, logging);
         match proxy::is_wanted(&config) {
             Ok(false) => {}
             Ok(true) => {
@@ -85,6 +89,9 @@ pub fn run(mut config: Config, _logging: Logging) -> ExitCode {
         }
         match start::start(&config).await {
             Ok(member) => {
+                if let Ok(keeper) = member.member.rule_keeper() {
+                    running.get_or_init(|| (keeper.clone(), member.process.config.clone()));
+                }
                 let audit = member.process.audit.clone().map(|log| (log, member.member.clone()));
                 let ended = member.serve().await;
                 if let Some((log, member)) = audit {
@@ -129,7 +136,7 @@ async fn serve_as_proxy(config: &Config, peer_urls: Vec<String>) -> ExitReason {
 
 fn not_started(config: &Config, error: &StartError) -> ExitReason {
     let is_damaged = matches!(error, StartError::Unrepaired(_));
-    let error = error.with_remedy();
+    let error = error.located(config.reload.as_ref().map(|it| &it.loaded));
     if config.under_deployer && !is_damaged {
         // Bitnami's script deletes the data directory after a fatal line, and Quorate also refuses
         // starts on sound data, which etcd would make.

@@ -50,9 +50,18 @@ pub(super) enum Port {
 
 impl Port {
     /// All kinds of port, in the order in which they are bound.
-    const ALL: [Port; 4] = [Port::Peer, Port::Client, Port::ClientHttp, Port::Metrics];
+    pub(super) const ALL: [Port; 4] = [Port::Peer, Port::Client, Port::ClientHttp, Port::Metrics];
 
-    fn urls(self, listen: &Listen) -> &[Url] {
+    pub(super) fn flag(self) -> &'static str {
+        match self {
+            Port::Peer => "listen-peer-urls",
+            Port::Client => "listen-client-urls",
+            Port::ClientHttp => "listen-client-http-urls",
+            Port::Metrics => "listen-metrics-urls",
+        }
+    }
+
+    pub(super) fn urls(self, listen: &Listen) -> &[Url] {
         match self {
             Port::Peer => &listen.peer_urls,
             Port::Client => &listen.client_urls,
@@ -219,7 +228,8 @@ pub(super) fn bind(
     config: &Config,
     mut inherited: Vec<(String, OwnedFd)>,
 ) -> Result<Vec<Socket>, StartError> {
-    let mut certificates = Certificates { config, clients: None, peers: None };
+    let metrics = Metrics::global();
+    let mut certificates = Certificates { config, metrics, clients: None, peers: None };
     let mut sockets = Vec::new();
     // The configuration file may have changed, and an inherited socket that is no longer configured
     // could block a new address.
@@ -261,8 +271,11 @@ pub(super) fn bind(
 }
 
 /// Loads the certificates that [`bind`] would, but binds nothing.
-pub(super) fn check_certificates(config: &Config) -> Result<(), StartError> {
-    let mut certificates = Certificates { config, clients: None, peers: None };
+pub(super) fn check_certificates(
+    config: &Config,
+    metrics: &'static Metrics,
+) -> Result<(), StartError> {
+    let mut certificates = Certificates { config, metrics, clients: None, peers: None };
     for port in Port::ALL {
         certificates.security(port, port.urls(&config.listen))?;
     }
@@ -272,6 +285,7 @@ pub(super) fn check_certificates(config: &Config) -> Result<(), StartError> {
 /// The client and peer TLS configurations, each loaded when a socket first needs it.
 struct Certificates<'a> {
     config: &'a Config,
+    metrics: &'static Metrics,
     clients: Option<tls::Server>,
     peers: Option<tls::Server>,
 }
@@ -304,7 +318,7 @@ impl Certificates<'_> {
             tls::TlsRole::Peer => (&mut self.peers, tls::Server::for_peers),
         };
         if slot.is_none() {
-            *slot = load(self.config, Metrics::global())?;
+            *slot = load(self.config, self.metrics)?;
         }
         Ok(slot.clone())
     }

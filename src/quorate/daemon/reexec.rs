@@ -148,6 +148,8 @@ pub(super) fn exec(
     // Block the stop signals. PID 1 would otherwise lose a signal that arrives before the new
     // program has installed its handlers.
     stop_signals().thread_block().ok();
+    // SAFETY: an ignored signal runs no handler. The new program reads the file anyway.
+    unsafe { nix::sys::signal::signal(Signal::SIGHUP, nix::sys::signal::SigHandler::SigIgn).ok() };
     let mut args = std::env::args_os();
     Command::new(own_binary())
         .arg0(args.next().unwrap_or_default())

@@ -142,7 +142,12 @@ impl Daemon {
         // The checks get their own thread, because they call the engine and the main thread must
         // survive an engine crash.
         let (config, checks) = (self.process.config.clone(), self.checks.clone());
-        self.arbiters.start("checks").spawn_fn(move || assembly::start_checks(&config, &checks));
+        self.arbiters.start("checks").spawn_fn(move || {
+            assembly::start_checks(&config, &checks);
+            if config.metrics_top_clients {
+                task(super::top_metrics::follow(checks.member));
+            }
+        });
         super::memory::release_periodically(&self.arbiters.0);
         let ended = tokio::select! {
             signal = signals.next() => ExitReason::Signal(signal),

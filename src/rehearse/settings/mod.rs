@@ -203,9 +203,9 @@ fn refused(stop: Stop) -> Stop {
 /// Formats a notice, adding the key or variable name that a log line would carry in a separate
 /// field.
 fn describe(notice: &Notice) -> String {
-    use Notice::{KeyUnknown, VariableUnknown};
     match notice {
-        KeyUnknown { key: name } | VariableUnknown { name } => format!("{name}: {notice}"),
+        Notice::KeyUnknown { place, .. } => format!("{}: {notice}", place.key),
+        Notice::VariableUnknown { name } => format!("{name}: {notice}"),
         _ => notice.to_string(),
     }
 }

@@ -422,6 +422,7 @@ mod tests {
 
     #[test]
     fn after_a_power_loss_at_any_step_the_member_is_bumped_once_or_not_forced() {
+        needs::require!(Slow);
         let (sound, mut outcomes) = (survivor(), [0, 0]);
         for step in 0.. {
             let disk = sound.crash(1);

@@ -26,6 +26,7 @@ struct MethodMetrics {
     handled: [Counter; CODES.len()],
     /// Set once calls are timed.
     seconds: OnceLock<Histogram>,
+    until_sent: OnceLock<Histogram>,
 }
 
 /// The metric handles of all gRPC methods.
@@ -70,8 +71,16 @@ impl Metrics {
                 handled: CODES
                     .map(|code| self.grpc_handled.with(&[stream.label(), service, name, code])),
                 seconds: OnceLock::new(),
+                until_sent: OnceLock::new(),
             }
         })
+    }
+
+    /// `quorate_request_duration_seconds` of a method, unless its calls stay open by design.
+    pub fn response_seconds(&self, method: Method) -> Option<&Histogram> {
+        let ends = method == Method::RangeStream || !(method.is_stream() || method.waits());
+        let series = || self.response_duration.with(&[method.parts().1]);
+        ends.then(|| self.method(method).until_sent.get_or_init(series))
     }
 
     fn method_seconds(&self, method: Method) -> &Histogram {

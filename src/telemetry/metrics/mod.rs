@@ -508,6 +508,23 @@ catalogue! {
     engine_has_checksums: Gauge = "quorate_engine_has_checksums", [], NONE,
         "1 if checksums cover all data of the storage engine; 0 while they are added, and for the engine memory.";
 
+    ["Quorate: configuration"]
+    config_restart_pending: GaugeVec = "quorate_config_restart_pending", ["key"], NONE,
+        "1 for each key that the last reload of the configuration file found changed, and that waits for a restart.";
+    config_file_unusable: Gauge = "quorate_config_file_unusable", [], NONE,
+        "1 if the last reload of the configuration file has found an error, so that a start would fail too.";
+
+    ["Quorate: clients"]
+    // Use `response_seconds` to get the series of a method.
+    response_duration: HistogramVec = "quorate_request_duration_seconds", ["method"], exponential(0.001, 2.0, 16),
+        "Time from the headers of a request until the last byte of its response was sent, over gRPC, JSON and v2. Watches, keep-alives, snapshots and waits for locks do not count.";
+    top_cost: GaugeVec = "quorate_top_cost_ratio", ["by", "name"], NONE,
+        "Share of this member's work in the last 30 to 60 seconds, for each of the ten costliest names (--metrics-top-clients); by is user, address or prefix.";
+    top_requests: GaugeVec = "quorate_top_requests_per_second", ["by", "name"], NONE,
+        "The requests of such a name.";
+    top_bytes: GaugeVec = "quorate_top_bytes_per_second", ["by", "name"], NONE,
+        "The bytes that were received, read and sent for such a name.";
+
     ["Quorate: scrubs and repair"]
     last_scrub: Gauge = "quorate_scrub_last_success_timestamp_seconds", [], NONE,
         "Unix time at which the last scrub ended with all files sound; 0 if there was none.";

@@ -91,6 +91,7 @@ fn runtime() -> tokio::runtime::Runtime {
 
 #[test]
 fn the_same_requests_have_the_same_answers() {
+    needs::require!(Slow);
     let Some(judge) = Kind::etcd() else { return };
     let started = Instant::now();
     let time = Duration::from_secs(number("DIFF_SECONDS").unwrap_or(10));

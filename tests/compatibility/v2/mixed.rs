@@ -128,6 +128,7 @@ fn members_of_both_kinds_keep_equal_trees() {
 
 #[test]
 fn members_keep_equal_trees_beside_etcd_3_5() {
+    needs::require!(Slow);
     let Some(programs) = release("3.5.18") else { return };
     keep_equal_trees(Program::Etcd(programs.join("etcd")));
 }
@@ -180,6 +181,7 @@ fn a_snapshot_brings_the_keys_to_etcd() {
 
 #[test]
 fn snapshots_travel_to_and_from_etcd_3_5() {
+    needs::require!(Slow);
     let Some(programs) = release("3.5.18") else { return };
     let etcd = || Program::Etcd(programs.join("etcd"));
     std::thread::scope(|scope| {

@@ -99,7 +99,7 @@ fn the_first_process_of_a_container_ends_by_signals_too() {
     let mut setup = Setup::new(&[]);
     let others = "a=http://127.0.0.1:1,b=http://127.0.0.1:2";
     setup.args = vec![format!("--initial-cluster=m=http://{},{others}", setup.peer)];
-    for signal in [Signal::SIGTERM, Signal::SIGINT, Signal::SIGHUP] {
+    for signal in [Signal::SIGTERM, Signal::SIGINT] {
         ends(&setup, &[], "now serving peer/client/metrics", signal);
     }
     // No DNS server is in reach, so the member keeps trying to resolve the name.
@@ -185,17 +185,15 @@ fn a_member_that_counts_for_a_profile_exits_normally() {
 }
 
 #[test]
-fn a_hang_up_ends_it_at_once_and_loses_nothing() {
+fn without_a_file_a_hang_up_is_only_logged() {
     let setup = Setup::new(&[]);
     let mut command = setup.command();
     heed_signals(&mut command);
     let mut daemon = Daemon::of(command, setup.client);
     daemon.wait_ready();
-    runtime().block_on(async { daemon.client().put("a", "1").await.unwrap() });
     daemon.signal(Signal::SIGHUP);
-    assert_eq!(daemon.wait().signal(), Some(Signal::SIGHUP as i32));
-    assert!(daemon.logged("closed etcd server").is_none());
-    let daemon = setup.start();
+    daemon.wait_logged("received SIGHUP; there is no configuration file to reload");
+    runtime().block_on(async { daemon.client().put("a", "1").await.unwrap() });
     runtime().block_on(async {
         assert_eq!(daemon.client().get("a").await.unwrap().unwrap().value, "1");
     });

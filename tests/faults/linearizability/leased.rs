@@ -57,6 +57,7 @@ fn proxies_that_own_keys_show_one_store() {
 /// Two proxies of Quorate and a proxy of etcd, which share the keys.
 #[test]
 fn proxies_that_own_keys_show_one_store_beside_a_proxy_of_etcd() {
+    needs::require!(Slow);
     let Some(release) = peers::release(peers::FOLLOWED) else { return };
     let (seed, seconds) = seeded(5);
     rig::run(async {

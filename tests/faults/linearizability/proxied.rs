@@ -20,6 +20,7 @@ fn through_proxies_clients_see_one_store() {
 
 #[test]
 fn through_proxies_clients_see_one_store_of_etcd() {
+    needs::require!(Slow);
     let Some(release) = peers::release(peers::FOLLOWED) else { return };
     let options = Options { binary: Some(release.join("etcd")), ..Options::brisk() };
     judge(Program::Etcd, options, env_number("LIN_SECONDS", 10));

@@ -74,6 +74,7 @@ async fn there_and_back(release: &str, size: usize) {
 
 #[test]
 fn three_members_move_from_etcd_3_5_and_back_under_writes() {
+    needs::require!(Slow);
     rig::run(there_and_back("3.5.18", 3));
 }
 
@@ -85,6 +86,7 @@ fn five_members_move_from_etcd_3_7_and_back_under_writes() {
 
 #[test]
 fn it_stops_at_a_member_that_cannot_be_dialled_while_the_cluster_serves() {
+    needs::require!(Slow);
     let Some(etcd) = etcd("3.5.18") else { return };
     rig::run(async {
         let deck = Deck::new();

@@ -3,6 +3,7 @@
 
 mod alerts;
 mod buckets;
+mod clients;
 mod deploy;
 
 use std::collections::BTreeSet;
@@ -63,6 +64,11 @@ fn touch_all(m: &Metrics) {
     m.http_received.with(&["PUT"]).increment(1);
     m.http_failed.with(&["PUT", "412"]).increment(1);
     m.http_seconds.with(&["PUT"]).record(0.002);
+    m.config_restart_pending.with(&["name"]).set(1);
+    m.response_seconds(Method::Put).unwrap().record(0.002);
+    for gauge in [&m.top_cost, &m.top_requests, &m.top_bytes] {
+        gauge.with(&["user", "root"]).set(1);
+    }
     m.build_info.with(&["0.4.0"]).set(1);
     m.engine_info.with(&["redb"]).set(1);
     m.process_info.with(&["1"]).set(1);

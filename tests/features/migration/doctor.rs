@@ -109,6 +109,7 @@ fn a_full_etcd_shows_its_alarm_its_quota_and_the_prefix_that_fills_it() {
 
 #[test]
 fn a_member_that_has_founded_its_own_cluster_is_a_split() {
+    needs::require!(Slow);
     // Quorate would stop such a founder.
     let Some(etcd) = etcd("3.5.18") else { return };
     rig::run(async {

@@ -91,6 +91,7 @@ async fn there_and_back(release: &str, members: usize) {
 
 #[test]
 fn three_members_go_back_to_etcd_3_5_although_their_leader_has_ended_the_hold() {
+    needs::require!(Slow);
     rig::run(there_and_back("3.5.18", 3));
 }
 

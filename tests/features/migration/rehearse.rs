@@ -164,16 +164,19 @@ fn beside_etcd_3_4() {
 
 #[test]
 fn beside_etcd_3_5() {
+    needs::require!(Slow);
     rig::run(beside("3.5.18"));
 }
 
 #[test]
 fn beside_etcd_3_6() {
+    needs::require!(Slow);
     rig::run(beside("3.6.14"));
 }
 
 #[test]
 fn beside_etcd_3_7() {
+    needs::require!(Slow);
     rig::run(beside("3.7.5"));
 }
 

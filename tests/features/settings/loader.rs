@@ -11,8 +11,8 @@ use crate::kit::process::binary;
 use quorate_config::flags::{FILE_ONLY, FLAGS, Flag, Group};
 use quorate_config::slot::Slot;
 use quorate_config::{
-    Asked, AuthToken, Config, ConfigError, Gate, LogFormat, LogLevel, LogOutput, MetricsDetail,
-    Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
+    Asked, AuthToken, Config, ConfigError, Gate, Loaded, LogFormat, LogLevel, LogOutput,
+    MetricsDetail, Notice, Origins, ProxyMode, Retention, Rotation, Surroundings, Telling, url,
 };
 
 pub type Answer = (Result<Asked, ConfigError>, Vec<Notice>);
@@ -25,6 +25,14 @@ pub fn load(args: &[&str], env: &[(&str, &str)]) -> Answer {
     let mut notices = Vec::new();
     let asked = quorate_config::load(&args, &surroundings, &mut notices);
     (asked, notices)
+}
+
+/// Loads a file with the flags and variables beside it, and returns all errors.
+pub fn examine(path: &Path, flags: &[&str], env: &[(&str, &str)]) -> (Loaded, Vec<ConfigError>) {
+    let file = format!("--config-file={}", path.display());
+    let args = Vec::from_iter(flags.iter().map(ToString::to_string).chain([file]));
+    let env = env.iter().map(|(name, value)| (name.to_string(), value.to_string())).collect();
+    quorate_config::examine(&args, &Surroundings { env, default_host: &|| Ok("192.0.2.7".into()) })
 }
 
 #[track_caller]
@@ -82,9 +90,8 @@ pub fn beside(text: &str, flags: &[&str], env: &[(&str, &str)]) -> Answer {
 #[track_caller]
 fn file_refused(text: &str) -> String {
     let written = Written::new(text);
-    let path = format!("configuration file {}: ", written.path.display());
     let error = written.load().0.expect_err("the file must be refused").to_string();
-    error.strip_prefix(&path).unwrap_or(&error).to_owned()
+    error.replace(&written.path.display().to_string(), "F")
 }
 
 #[test]
@@ -553,7 +560,7 @@ Quorate:
     let unknown: BTreeSet<_> = notices
         .iter()
         .filter_map(|notice| match notice {
-            Notice::KeyUnknown { key, .. } => Some(key.as_str()),
+            Notice::KeyUnknown { place, .. } => Some(place.key.as_str()),
             _ => None,
         })
         .collect();
@@ -672,59 +679,35 @@ fn a_file_may_switch_the_proxy_off_without_quotes() {
 }
 
 #[test]
-fn a_file_with_wrong_values_is_refused_by_key() {
+fn a_file_with_wrong_values_is_refused_by_line_and_key() {
     for (text, error) in [
-        ("[1]", "want keys and values, found [1]"),
-        ("max-wals: '5'", r#"max-wals: want a whole number, 0 or more, found "5""#),
-        ("max-wals: 1.5", "max-wals: want a whole number, 0 or more, found 1.5"),
-        ("pre-vote: 1", "pre-vote: want true or false, found 1"),
-        (
-            "backend-batch-interval: 10m",
-            r#"backend-batch-interval: want a duration as a whole number of nanoseconds, found "10m""#,
-        ),
-        ("log-outputs: stderr", r#"log-outputs: want an array of texts, found "stderr""#),
-        ("name: [a]", r#"name: want a text, found ["a"]"#),
-        ("feature-gates: X=true", "feature-gates: unrecognized feature gate: X"),
-        ("socket-options: 1", "invalid socket-options: want keys and values, found 1"),
-        (
-            "listen-peer-urls: x",
-            "unexpected error setting up listen-peer-urls: URL scheme must be http, https, unix, or unixs: x",
-        ),
+        ("[1]", "configuration file F: want keys and values, found [1]"),
+        ("max-wals: '5'", r#"F:1: max-wals: want a whole number, 0 or more, found "5""#),
+        ("\nmax-wals: 1.5", "F:2: max-wals: want a whole number, 0 or more, found 1.5"),
+        ("pre-vote: 1", "F:1: pre-vote: want true or false, found 1"),
+        ("log-outputs: stderr", r#"F:1: log-outputs: want an array of texts, found "stderr""#),
+        ("name: [a]", r#"F:1: name: want a text, found ["a"]"#),
+        ("feature-gates: X=true", "F:1: feature-gates: unrecognized feature gate: X"),
+        ("socket-options: 1", "F:1: socket-options: want keys and values below it, found 1"),
         (
             "advertise-client-urls: x",
-            "unexpected error setting up advertise-peer-urls: URL scheme must be http, https, unix, or unixs: x",
+            "F:1: advertise-client-urls: unexpected error setting up advertise-peer-urls: URL scheme must be http, https, unix, or unixs: x",
         ),
-        ("initial-cluster-state: old", r#"unexpected clusterState "old""#),
         (
-            "quorate: {engin: redb}",
-            "unknown key engin (known are enable-v2, enable-console, engine, engine-options, quota-physical-bytes, \
-             auto-disarm-nospace, max-connection-age, max-connection-age-grace, transport-threads, discovery-service, \
-             audit-log, audit-log-reads, audit-log-strict, audit-log-maxsize, audit-log-maxbackup, audit-log-maxage, \
-             audit-log-compress, audit-log-rotate, \
-             wal-direct-io, auto-repair, scrub-interval, compare-interval, auto-promote, fast-failover, \
-             leader-priority, apply-ahead-bytes, disk-reserve-bytes, auto-defrag, hold-cluster-version, backup-to, backup-interval, \
-             backup-retention, backup-public-key, backup-backlog-bytes, memory-budget-bytes, auto-repair-empty, \
-             auto-repair-unmounted, backup-allow-unencrypted, backup-check-interval, backup-check-bytes, \
-             allow-new-cluster, limits-file, recheck-watches, under-deployer, \
-             member-list-without-login, proxy-allow-cert-common-name, founding-record, status-without-login, \
-             console-allow-cert-common-name)",
+            "initial-cluster-state: old",
+            r#"F:1: initial-cluster-state: unexpected clusterState "old""#,
         ),
-        ("engine: redb\nquorate: {engine: redb}", "engine is set twice"),
         (
-            "engine: redb\nengine-options: {cache: 5}",
-            r#"quorate: engine-options: unknown option "cache" of engine redb; it has cache-bytes, reclaim-mib-per-second, compression"#,
+            "quorate:\n  backup-interval: 500",
+            r#"F:2: quorate.backup-interval: invalid value "500": want 10ms to 1h, with its unit"#,
         ),
-        ("corrupt-check-time: -1", "--corrupt-check-time must not be negative (set to -1ns)"),
     ] {
         assert_eq!(file_refused(text), error, "{text}");
     }
-    let known = engine_built_in::names();
-    let error = format!(r#"unknown engine "sled" (supported are {known})"#);
-    assert_eq!(file_refused("engine: sled"), error);
-    let written = Written::new("a: [");
-    let error = written.load().0.unwrap_err();
+    let error = file("a: [").0.unwrap_err();
     assert!(error.to_string().contains("is not YAML"), "{error}");
     assert_eq!(error.exit_code(), 1);
+    assert_eq!(file("backup-interval: 500").0.unwrap_err().telling(), Telling::Verify);
 }
 
 #[test]
@@ -901,7 +884,12 @@ fn a_machine_becomes_a_proxy_only_with_a_discovery_url() {
     let (config, _) = served(file("discovery: http://d/t"));
     assert!(config.discovery.becomes_proxy && config.cluster.initial.is_empty());
     let (asked, _) = file("discovery-fallback: wait");
-    assert!(matches!(asked, Err(ConfigError::Fallback(word)) if word == "wait"));
+    assert!(
+        asked
+            .unwrap_err()
+            .to_string()
+            .ends_with(r#""wait" for discovery-fallback: want exit or proxy"#)
+    );
 }
 
 #[test]
@@ -1124,7 +1112,9 @@ fn the_samples_hold() {
         let is_open = |url: &quorate_config::Url| !url.scheme().is_tls();
         let bypasses = config.listen.client_urls.iter().any(is_open);
         assert!(!(config.client_tls.client_cert_auth && bypasses), "{}", path.display());
-        let unknown = notices.iter().find(|n| matches!(n, Notice::KeyUnknown { .. }));
+        let is_slip =
+            |it: &&Notice| matches!(it, Notice::KeyUnknown { .. } | Notice::KeyDoubtful { .. });
+        let unknown = notices.iter().find(is_slip);
         assert_eq!(unknown, None, "{}", path.display());
         names.push(path.file_name().unwrap().to_str().unwrap().to_owned());
     }
@@ -1154,9 +1144,11 @@ fn the_samples_hold() {
 /// A sample's settings and the keys that it lists.
 fn sample(name: &str) -> (Config, BTreeSet<String>) {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config").join(name);
-    let (config, _) = served(load(&["--config-file", path.to_str().unwrap()], &[]));
-    let keys = quorate_config::file::keys(&path, &fs::read_to_string(&path).unwrap()).unwrap();
-    (config, keys.into_iter().collect())
+    let (loaded, errors) = examine(&path, &[], &[]);
+    assert!(errors.is_empty(), "{errors:?}");
+    let keys = loaded.origins.keys().filter_map(|flag| Some(loaded.place(&[flag])?.key.clone()));
+    let keys = keys.collect();
+    (loaded.config, keys)
 }
 
 #[test]
@@ -1202,7 +1194,8 @@ fn the_members_samples_make_one_cluster() {
 
 #[test]
 fn single_lists_every_supported_key_with_its_default() {
-    let (config, listed) = sample("single.yml");
+    let (mut config, listed) = sample("single.yml");
+    config.given.data_dir.clear();
     assert_eq!(config, Config::default());
     // Without effect on a member that this release can serve; the engine, which a sample must not
     // force upon a directory that holds another one; and what has another default with a certain
@@ -1210,6 +1203,7 @@ fn single_lists_every_supported_key_with_its_default() {
     let idle = |flag: &Flag| {
         matches!(flag.name, "v2-deprecation" | "engine" | "discovery-fallback" | "enable-console")
             || matches!(flag.name, "force-new-cluster-bump-amount" | "hold-cluster-version")
+            || flag.name == "max-snapshots"
     };
     let in_files_alone = FILE_ONLY.iter().map(|only| only.key);
     let supported: BTreeSet<String> = FLAGS
@@ -1278,7 +1272,7 @@ fn the_process_ends_as_etcd_does() {
     let written = Written::new("listen-peer-urls: x");
     let (code, _, err) = answer(&["--config-file", written.path.to_str().unwrap()], &[]);
     assert_eq!(code, Some(1));
-    assert!(err.starts_with("unexpected error setting up listen-peer-urls: "), "{err}");
+    assert!(err.contains(": unexpected error setting up listen-peer-urls: "), "{err}");
     let (code, _, err) = answer(&["--log-outputs=/nonexistent/q.log"], &[]);
     assert_eq!(code, Some(1));
     assert!(err.starts_with("cannot open log file /nonexistent/q.log: "), "{err}");

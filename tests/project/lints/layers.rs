@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 /// The modules of `src/server/lib.rs` and `src/quorate/lib.rs`, from the lowest layer to the
 /// highest. docs/internals/code-map.md lists them.
-const LAYERS: [&str; 22] = [
+const LAYERS: [&str; 23] = [
     "scheduler",
     "audit",
     "runtime",
@@ -28,6 +28,7 @@ const LAYERS: [&str; 22] = [
     "signals",
     "daemon",
     "local_cluster",
+    "config_command",
     "completion",
     "cli",
 ];

@@ -15,7 +15,7 @@ const POLL: Duration = Duration::from_millis(500);
 /// The bytes of the file, or why it cannot be read.
 type Content = Result<Vec<u8>, String>;
 
-/// The file that `--limits-file` names, as it was loaded at startup.
+/// The file that `--limits-file` names, as it was last read.
 pub struct LimitsFile {
     path: PathBuf,
     quota: Option<u64>,

@@ -1,6 +1,7 @@
 //! The rule keeper: decides which rules are in force (docs/limits.md).
 //!
-//! - in: `AddRule`, `RemoveRule`, `BeginTrial` and `EndTrial` from member/limits.rs
+//! - in: `AddRule`, `RemoveRule`, `BeginTrial` and `EndTrial` from member/limits.rs; `UseFile` at a
+//!   reload of the configuration file
 //! - out: the policy to the shared limiter; `RulesChanged` to the watch hub; `CatchUp` to the
 //!   prefix counter (`counter.rs`)
 //!
@@ -23,6 +24,7 @@ use quorate_core::limits::{RULES_MAX, Rule};
 use quorate_storage::limits_file::{SavedRule, TemporaryLimitsFile};
 use quorate_telemetry::metrics::Metrics;
 use tokio::sync::Mutex;
+use tokio::task::JoinHandle;
 
 use self::counter::{CatchUp, PrefixCounter};
 pub use self::file::LimitsFile;
@@ -70,10 +72,15 @@ pub struct BeginTrial(pub Vec<Rule>);
 #[rtype(result = "()")]
 struct EndTrial;
 
-/// The limits file has changed.
+/// Replaces the limits file by another one, or by none.
 #[derive(Message)]
 #[rtype(result = "()")]
-struct Reloaded(Result<Vec<Rule>, String>);
+pub struct UseFile(pub Option<LimitsFile>);
+
+/// The limits file has changed. The number tells it from the files that it has replaced.
+#[derive(Message)]
+#[rtype(result = "()")]
+struct Reloaded(u64, Result<Vec<Rule>, String>);
 
 pub struct Trial {
     pub rules: Vec<Arc<ActiveRule>>,
@@ -98,6 +105,9 @@ pub struct Dependencies {
 pub struct RuleKeeper {
     deps: Dependencies,
     file: Option<LimitsFile>,
+    /// The task that follows the file, and the number of files so far.
+    follower: Option<JoinHandle<()>>,
+    files: u64,
     file_error: Option<String>,
     rules: Vec<Arc<ActiveRule>>,
     has_trial: bool,
@@ -115,6 +125,8 @@ impl RuleKeeper {
             gauges: Gauges::new(deps.metrics),
             deps,
             file: None,
+            follower: None,
+            files: 0,
             file_error: None,
             rules: Vec::new(),
             has_trial: false,
@@ -173,6 +185,14 @@ impl RuleKeeper {
             }
         }
         self.rules.extend(others);
+    }
+
+    fn follow(&mut self, file: Option<LimitsFile>, ctx: &Context<Self>) {
+        self.follower.take().inspect(JoinHandle::abort);
+        self.files += 1;
+        let (keeper, number) = (ctx.address(), self.files);
+        let changed = move |loaded| keeper.do_send(Reloaded(number, loaded));
+        self.follower = file.map(|file| task(file.follow(changed)));
     }
 
     fn expiries(&self) -> impl Iterator<Item = UnixMs> {
@@ -301,11 +321,22 @@ impl Actor for RuleKeeper {
     type Context = Context<Self>;
 
     fn started(&mut self, ctx: &mut Context<Self>) {
-        if let Some(file) = self.file.take() {
-            let keeper = ctx.address();
-            task(file.follow(move |loaded| keeper.do_send(Reloaded(loaded))));
-        }
+        let file = self.file.take();
+        self.follow(file, ctx);
         self.set_timer(ctx);
+    }
+}
+
+impl Handler<UseFile> for RuleKeeper {
+    type Result = ();
+
+    fn handle(&mut self, UseFile(file): UseFile, ctx: &mut Context<Self>) {
+        if file.is_some() || self.follower.is_some() {
+            self.set_file_rules(file.iter().flat_map(LimitsFile::rules).cloned().collect());
+            self.file_error = None;
+            self.follow(file, ctx);
+            self.changed(ctx);
+        }
     }
 }
 
@@ -376,7 +407,10 @@ impl Handler<EndTrial> for RuleKeeper {
 impl Handler<Reloaded> for RuleKeeper {
     type Result = ();
 
-    fn handle(&mut self, Reloaded(loaded): Reloaded, ctx: &mut Context<Self>) {
+    fn handle(&mut self, Reloaded(number, loaded): Reloaded, ctx: &mut Context<Self>) {
+        if number != self.files {
+            return;
+        }
         self.file_error = loaded.map(|rules| self.set_file_rules(rules)).err();
         if let Some(error) = &self.file_error {
             tracing::error!(

@@ -4,4 +4,4 @@ mod request;
 mod response;
 
 pub use self::request::{MeteredRequest, PREFIX, header_bytes};
-pub use self::response::{ChargedChunk, MeteredResponse, Reserved, ResponseCharge};
+pub use self::response::{ChargedChunk, MeteredResponse, Reserved, ResponseCharge, Timed};

@@ -3,11 +3,13 @@
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use bytes::{Buf, Bytes};
 use futures_util::future::BoxFuture;
 use http::Version;
 use hyper::body::{Body, Frame, SizeHint};
+use metrics::Histogram;
 use quorate_core::admission::Cost;
 
 use crate::admission::memory_budget::{Account, CallGuard, Charge};
@@ -27,6 +29,7 @@ pub struct ChargedChunk {
     bytes: Bytes,
     _charge: Option<Charge>,
     _unread: Option<ClientWait>,
+    _stopwatch: Option<Arc<Stopwatch>>,
 }
 
 impl Buf for ChargedChunk {
@@ -59,6 +62,20 @@ impl ResponseCharge {
 #[derive(Clone, Copy, Debug)]
 pub struct Reserved;
 
+/// Where the time until the last byte of a response is recorded. An HTTP service puts it into the
+/// response's extensions.
+#[derive(Clone, Copy)]
+pub struct Timed(pub &'static Histogram);
+
+/// Records the time of a request when the last part of its response is dropped.
+struct Stopwatch(Timed, Instant);
+
+impl Drop for Stopwatch {
+    fn drop(&mut self) {
+        self.0.0.record(self.1.elapsed().as_secs_f64());
+    }
+}
+
 /// The body of a response.
 pub struct MeteredResponse<B> {
     inner: B,
@@ -78,6 +95,10 @@ pub struct MeteredResponse<B> {
     turn: Option<BoxFuture<'static, ()>>,
     /// Counts the call as open until the body is dropped.
     _call: Option<CallGuard>,
+    stopwatch: Option<Stopwatch>,
+    /// The same, once a chunk is large enough to wait for the client. h2 may hold such a chunk long
+    /// after the body has ended.
+    shared_stopwatch: Option<Arc<Stopwatch>>,
 }
 
 impl<B: Body> MeteredResponse<B> {
@@ -101,8 +122,15 @@ impl<B: Body> MeteredResponse<B> {
             charge: None,
             turn: None,
             _call: call,
+            stopwatch: None,
+            shared_stopwatch: None,
         };
         http::Response::from_parts(head, body)
+    }
+
+    /// Records the time from `started` until the last byte is sent, or the client has gone.
+    pub fn timed(self, timed: Option<Timed>, started: Instant) -> Self {
+        MeteredResponse { stopwatch: timed.map(|timed| Stopwatch(timed, started)), ..self }
     }
 
     fn poll_turn(&mut self, cx: &mut Context<'_>) -> Poll<()> {
@@ -124,7 +152,11 @@ impl<B: Body> MeteredResponse<B> {
             true => (self.rest.split_to(SLICE), None),
             false => (std::mem::take(&mut self.rest), self.charge.take()),
         };
-        ChargedChunk { bytes, _charge: charge, _unread: unread }
+        if let Some(stopwatch) = self.stopwatch.take_if(|_| bytes.len() > TINY) {
+            self.shared_stopwatch = Some(Arc::new(stopwatch));
+        }
+        let stopwatch = self.shared_stopwatch.clone();
+        ChargedChunk { bytes, _charge: charge, _unread: unread, _stopwatch: stopwatch }
     }
 }
 
@@ -173,7 +205,7 @@ mod tests {
 
     use futures_util::FutureExt;
     use http_body_util::{BodyExt, Full};
-    use quorate_telemetry::metrics::Metrics;
+    use quorate_telemetry::metrics::{Method, Metrics};
 
     use super::*;
     use crate::admission::memory_budget::Budget;
@@ -205,6 +237,27 @@ mod tests {
             assert_eq!(next(&mut long[turn]).unwrap().remaining(), SLICE);
         }
         assert!(long.iter().all(Body::is_end_stream));
+    }
+
+    #[test]
+    fn a_request_ends_with_its_last_byte() {
+        let metrics: &'static Metrics = Box::leak(Box::new(Metrics::new()));
+        let account = Budget::new(1 << 30, 10, metrics).open(None, 1);
+        let timed = metrics.response_seconds(Method::Range).map(Timed);
+        let has_counted = |count: u8| {
+            let line =
+                format!("quorate_request_duration_seconds_count{{method=\"Range\"}} {count}\n");
+            metrics.render().contains(&line)
+        };
+        let unsent = next(&mut response(&account, SMALL, false).timed(timed, Instant::now()));
+        assert!(has_counted(0));
+        drop(unsent);
+        assert!(has_counted(1));
+        drop(response(&account, 1, false).timed(timed, Instant::now()));
+        assert!(has_counted(2));
+        assert!(
+            [Method::Watch, Method::Lock].iter().all(|it| metrics.response_seconds(*it).is_none())
+        );
     }
 
     #[test]

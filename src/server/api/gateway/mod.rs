@@ -34,6 +34,7 @@ use tonic::{Extensions, Status, Streaming};
 
 use self::body::{DisconnectSignal, FramedBody, JsonValues};
 use crate::admission::memory_budget::Account;
+use crate::admission::metered_body::Timed;
 use crate::api::grpc;
 use crate::api::grpc::read::Encoding;
 
@@ -85,10 +86,17 @@ impl Gateway {
                 }
                 let encoding = head.extensions.get().copied().unwrap_or(Encoding::Json);
                 let call = Call { metadata, extensions, body, receive_max, encoding };
-                routes::run(method, &self.services, call).await.unwrap_or_else(|status| {
+                let ran = routes::run(method, &self.services, call).await;
+                let mut response = ran.unwrap_or_else(|status| {
                     self.note_loose_json(method, &head, &status);
                     reply::refused(&status)
-                })
+                });
+                if let Some(seconds) =
+                    self.services.access.member.metrics().response_seconds(method)
+                {
+                    response.extensions_mut().insert(Timed(seconds));
+                }
+                response
             }
             Err(status) => reply::refused(&status),
         }

@@ -16,6 +16,7 @@ use std::convert::Infallible;
 use std::future::ready;
 use std::rc::Rc;
 use std::sync::Arc;
+use std::time::Instant;
 
 use axum::response::IntoResponse;
 use futures_util::future::LocalBoxFuture;
@@ -78,7 +79,7 @@ impl Dispatcher {
     /// Admits a request, charges it to its connection, and calls its service. The body has not been
     /// read yet.
     pub fn dispatch(self: Rc<Self>, mut request: Request<Incoming>) -> ResponseFuture {
-        let account = self.account.clone();
+        let (account, started) = (self.account.clone(), Instant::now());
         let for_grpc = self.is_for_grpc(&request);
         let version = request.version();
         let mut held = None;
@@ -104,7 +105,7 @@ impl Dispatcher {
         let headers = headers.map(|bytes| account.hold_request(bytes));
         match (&self.served.grpc, &self.served.http) {
             (Some(services), _) if for_grpc && has_grpc_content_type(&request) => {
-                let services = services.clone();
+                let (services, timed) = (services.clone(), services.timed(request.uri().path()));
                 let request = request.map(|body| metered_body::MeteredRequest::new(body, &account));
                 Box::pin(async move {
                     if let Some(wait) = held {
@@ -114,7 +115,7 @@ impl Dispatcher {
                     let response = services.call(request, &self.extensions).await;
                     drop(headers);
                     Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
-                        .map(Either::Left))
+                        .map(|body| Either::Left(body.timed(timed, started))))
                 })
             }
             (_, Some(router)) if !for_grpc => {
@@ -130,9 +131,10 @@ impl Dispatcher {
                         wait.ended().await;
                     }
                     let response = router.call(request).await?;
+                    let timed = response.extensions().get().copied();
                     drop(headers);
                     Ok(metered_body::MeteredResponse::of(response, version, account, Some(call))
-                        .map(Either::Right))
+                        .map(|body| Either::Right(body.timed(timed, started))))
                 })
             }
             _ => self.refuse(version, not_grpc()),

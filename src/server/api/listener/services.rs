@@ -36,6 +36,12 @@ impl Services {
         &self.all
     }
 
+    /// Returns where the time of a call to `path` is recorded.
+    pub(super) fn timed(&self, path: &str) -> Option<metered_body::Timed> {
+        let metrics = self.all.access.member.metrics();
+        metrics.response_seconds(Method::from_path(path)?).map(metered_body::Timed)
+    }
+
     /// Handles a gRPC request. `connection` holds the metadata of its connection.
     pub(in crate::api) async fn call(
         &self,

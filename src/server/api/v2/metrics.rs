@@ -3,6 +3,7 @@
 
 use std::sync::LazyLock;
 
+use axum::response::Response;
 use http::Method;
 use metrics::{Counter, Histogram};
 use quorate_core::v2::Error;
@@ -10,6 +11,7 @@ use quorate_telemetry::metrics::Metrics;
 use tokio::time::Instant;
 
 use super::params::Operation;
+use crate::admission::metered_body::Timed;
 
 /// The values of the label `method`. `QGET` is a get with `quorum=true`.
 const METHODS: [&str; 6] = ["GET", "QGET", "HEAD", "PUT", "POST", "DELETE"];
@@ -25,6 +27,9 @@ pub struct MethodCounters {
 
 static HANDLED: LazyLock<[MethodCounters; METHODS.len()]> =
     LazyLock::new(|| METHODS.map(MethodCounters::new));
+
+static UNTIL_SENT: LazyLock<Histogram> =
+    LazyLock::new(|| Metrics::global().response_duration.with(&["v2"]));
 
 impl MethodCounters {
     fn new(method: &str) -> Self {
@@ -47,15 +52,18 @@ impl MethodCounters {
     }
 
     /// Runs a request, and counts it with its result.
-    pub async fn count<T>(
+    pub async fn count(
         &self,
-        request: impl Future<Output = Result<T, Error>>,
-    ) -> Result<T, Error> {
+        request: impl Future<Output = Result<Response, Error>>,
+    ) -> Result<Response, Error> {
         self.received.increment(1);
         let started = Instant::now();
-        let result = request.await;
-        match &result {
-            Ok(_) => self.seconds.record(started.elapsed()),
+        let mut result = request.await;
+        match &mut result {
+            Ok(response) => {
+                self.seconds.record(started.elapsed());
+                response.extensions_mut().insert(Timed(&UNTIL_SENT));
+            }
             Err(refusal) => {
                 let status = refusal.code.status();
                 if let Some(at) = STATUSES.iter().position(|known| *known == status) {
