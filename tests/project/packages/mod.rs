@@ -154,9 +154,14 @@ fn packages_have_the_files_that_units_alerts_and_pages_link_to() {
             assert!(root.join(page).is_file(), "{file}: the package has no {page}");
         }
     }
-    assert_links_work(&root.join("usr/share/doc/quorate"));
     let name = format!("quorate-{VERSION}-linux-amd64");
-    assert_links_work(&packages.unpacked(&format!("{name}.tar.gz")).join(name));
+    let unpacked = packages.unpacked(&format!("{name}.tar.gz")).join(name);
+    for documents in [root.join("usr/share/doc/quorate"), unpacked] {
+        assert_links_work(&documents);
+        // In the repository, it is a link into the chart.
+        let rules = documents.join("deploy/prometheus/quorate.rules.yml");
+        assert!(!rules.is_symlink() && fs::read_to_string(rules).unwrap().contains("- alert:"));
+    }
 }
 
 /// Checks hash and size of a part of an image, and returns its bytes.

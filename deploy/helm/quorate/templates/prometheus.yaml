@@ -24,5 +24,9 @@ metadata:
     {{- with .Values.metrics.prometheusRule.labels }}{{ toYaml . | nindent 4 }}{{ end }}
 {{- $installed := "file:///usr/share/doc/quorate/docs/operations/alerts.md" }}
 {{- $runbook := .Values.metrics.prometheusRule.runbookUrl | default $installed }}
-spec: {{- .Files.Get "files/quorate.rules.yml" | replace $installed $runbook | fromYaml | toYaml | nindent 2 }}
+{{- $rules := .Files.Get "files/quorate.rules.yml" | replace $installed $runbook | fromYaml }}
+{{- if not $rules.groups }}
+{{- fail "files/quorate.rules.yml is missing or has no alerts: take a complete copy of the chart" }}
+{{- end }}
+spec: {{- toYaml $rules | nindent 2 }}
 {{- end }}
