@@ -71,6 +71,7 @@ mod internals {
 
 mod project {
     pub mod chart;
+    pub mod chart_upgrade;
     pub mod founding_record;
     pub mod packages;
     pub mod reference;

@@ -22,6 +22,7 @@ import (
 	chartutil "helm.sh/helm/v4/pkg/chart/v2/util"
 	"helm.sh/helm/v4/pkg/engine"
 	"helm.sh/helm/v4/pkg/strvals"
+	admissionv1 "k8s.io/api/admissionregistration/v1"
 	appsv1 "k8s.io/api/apps/v1"
 	corev1 "k8s.io/api/core/v1"
 	policyv1 "k8s.io/api/policy/v1"
@@ -208,6 +209,9 @@ func object(text string) error {
 		"Service":             &corev1.Service{},
 		"ServiceAccount":      &corev1.ServiceAccount{},
 		"StatefulSet":         &appsv1.StatefulSet{},
+		// The guard of rolling updates.
+		"ValidatingAdmissionPolicy":        &admissionv1.ValidatingAdmissionPolicy{},
+		"ValidatingAdmissionPolicyBinding": &admissionv1.ValidatingAdmissionPolicyBinding{},
 		// Those of the Prometheus operator.
 		"PodMonitor":     &map[string]any{},
 		"PrometheusRule": &map[string]any{},

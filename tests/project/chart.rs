@@ -7,7 +7,7 @@ use std::process::Command;
 use serde_json::{Value, json};
 
 use crate::kit::ports::free_listener;
-use crate::kit::process::copy_dir;
+use crate::kit::process::{copy_dir, files};
 
 /// A further template, by which Helm itself converts the objects of the `TEMPLATES` to JSON.
 const AS_JSON: &str = r#"
@@ -26,9 +26,15 @@ pub struct Release(Vec<Value>);
 impl Release {
     /// Runs `helm template`. The error is Helm's message.
     pub fn render(values: &Value, args: &[&str]) -> Result<Release, String> {
+        Self::render_changed(values, args, |_| {})
+    }
+
+    /// Renders a copy of the chart, after `change` has worked on its folder.
+    fn render_changed(values: &Value, args: &[&str], change: fn(&Path)) -> Result<Release, String> {
         let dir = tempfile::tempdir().unwrap();
         let chart = dir.path().join("chart");
         copy_dir(&Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate"), &chart);
+        change(&chart);
         let files = fs::read_dir(chart.join("templates")).unwrap();
         let mut templates: Vec<String> = files
             .map(|file| file.unwrap().file_name().into_string().unwrap())
@@ -122,12 +128,13 @@ fn names_selectors_and_volumes_can_be_those_of_bitnamis_chart() {
 #[tokio::test]
 async fn an_upgrade_keeps_the_selector_and_the_size_of_the_volumes() {
     needs::require!(Program("helm"));
+    const ADMISSION: &str = "admissionregistration.k8s.io";
     let resources = |version: &str, kinds: &[&str]| {
         let resource = |kind: &&str| json!({"name": kind.to_lowercase() + "s", "kind": kind, "namespaced": true});
         let resources: Vec<Value> = kinds.iter().map(resource).collect();
         json!({"kind": "APIResourceList", "groupVersion": version, "resources": resources})
     };
-    let groups = ["apps", "policy", "rbac.authorization.k8s.io"].map(|name| {
+    let groups = ["apps", "policy", "rbac.authorization.k8s.io", ADMISSION].map(|name| {
 json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "version": "v1"}]})
 });
     let claim = json!({"metadata": {"name": "data"}, "spec": {"resources": {"requests": {"storage": "8Gi"}}}});
@@ -148,6 +155,13 @@ json!({"name": name, "versions": [{"groupVersion": format!("{name}/v1"), "versio
         .route(
             "/apis/rbac.authorization.k8s.io/v1",
             page(resources("rbac.authorization.k8s.io/v1", &["Role", "RoleBinding"])),
+        )
+        .route(
+            &format!("/apis/{ADMISSION}/v1"),
+            page(resources(
+                &format!("{ADMISSION}/v1"),
+                &["ValidatingAdmissionPolicy", "ValidatingAdmissionPolicyBinding"],
+            )),
         )
         .route("/apis", page(json!({"groups": groups})))
         .route("/apis/policy/v1", page(resources("policy/v1", &["PodDisruptionBudget"])))
@@ -395,6 +409,8 @@ fn no_manifest_has_the_founding_record_unless_there_are_no_volumes() {
         assert_eq!(release.object("Role")["rules"][0]["resourceNames"], json!([NAME]));
         assert_eq!(release.pod()["spec"]["serviceAccountName"], "default");
         assert_eq!(record(&release), None);
+        // The kubelet starts the pod without the token.
+        assert_eq!(release.pod()["spec"]["volumes"][0]["secret"]["optional"], true);
     }
     assert!(record(&Release::set("persistence.enabled=false")).unwrap()["data"].is_null());
     let off = Release::set("foundingRecord=false");
@@ -461,6 +477,37 @@ fn alerts_link_to_the_users_copy_of_the_runbook() {
         rules.contains("\"https://wiki.test/q#quoratenospace\"") && !rules.contains("file:"),
         "{rules}"
     );
+}
+
+/// Flux drops symbolic links from a Git source.
+#[test]
+fn the_chart_has_no_links_and_fails_without_its_alerts() {
+    needs::require!(Program("helm"));
+    const RULES: &str = "files/quorate.rules.yml";
+    let chart = Path::new(env!("CARGO_MANIFEST_DIR")).join("deploy/helm/quorate");
+    for file in files(&chart).keys() {
+        assert!(!chart.join(file).is_symlink(), "{} is a link", file.display());
+    }
+    let changes: [fn(&Path); 3] = [
+        |chart| fs::remove_file(chart.join(RULES)).unwrap(),
+        |chart| fs::write(chart.join(RULES), "").unwrap(),
+        |chart| fs::write(chart.join(RULES), "../../../prometheus/quorate.rules.yml").unwrap(),
+    ];
+    let values = json!({"metrics": {"prometheusRule": {"enabled": true}}});
+    for change in changes {
+        let error = Release::render_changed(&values, &[], change).err().unwrap();
+        assert!(error.contains("is missing or has no alerts"), "{error}");
+    }
+}
+
+#[test]
+fn only_the_guard_of_updates_needs_rights_beyond_the_namespace() {
+    needs::require!(Program("helm"));
+    let has_guard =
+        |values| json!(Release::set(values).0).to_string().contains("ValidatingAdmissionPolicy");
+    // A release from before the guard has no such value.
+    assert!(has_guard("pdb.guardUpdates=null"));
+    assert!(!has_guard("pdb.guardUpdates=false") && !has_guard("pdb.create=false"));
 }
 
 #[test]

@@ -119,7 +119,7 @@ backup:
   caSecret: ""
   # The account of the pods, if `to` has cloud-role=true.
   serviceAccountName: ""
-  # A ReadWriteMany claim, which all members mount at /backup.
+  # A ReadWriteMany claim, which all members mount at /backup. No pod can start while its server is away, so prefer a bucket.
   existingClaim: ""
   # A CronJob that replays the whole backup. Its machine needs room for two copies of the database.
   verify:
@@ -200,6 +200,9 @@ terminationGracePeriodSeconds: 60
 # Kubernetes evicts only one member at a time.
 pdb:
   create: true
+  # An admission policy makes rolling updates obey this budget too: see deploy/README.md, "Upgrades".
+  # false: for an account that may create objects only in its namespace.
+  guardUpdates: true
 
 # Objects for the Prometheus operator.
 metrics:

@@ -22,6 +22,36 @@
 {{- if ne (toString .Values.foundingRecord) "false" }}{{ include "quorate.fullname" . }}-founding{{ end -}}
 {{- end -}}
 
+{{/* The name of the admission policy, which has no namespace, or nothing. An upgrade with --reuse-values may lack the value. */}}
+{{- define "quorate.guard" -}}
+{{- if and .Values.pdb.create (ne (toString .Values.pdb.guardUpdates) "false") -}}
+{{ include "quorate.fullname" . }}.{{ .Release.Namespace }}.updates
+{{- end -}}
+{{- end -}}
+
+{{- define "quorate.guardMetadata" -}}
+name: {{ include "quorate.guard" . }}
+labels: {{- include "quorate.labels" . | nindent 2 }}
+annotations:
+  # Once no policy reads disruption budgets, an API server stops watching them until it restarts. So the guard of a
+  # release that is installed again would be blind. Without its budget, the guard does nothing.
+  helm.sh/resource-policy: keep
+  argocd.argoproj.io/sync-wave: "-1"
+{{- end -}}
+
+{{/*
+Not empty if this upgrade must replace no pod: a member is not ready, and no guard is in force. That includes the upgrade
+that brings the guard, because Helm applies it after the StatefulSet.
+*/}}
+{{- define "quorate.holdsPods" -}}
+{{- $existing := lookup "apps/v1" "StatefulSet" .Release.Namespace (include "quorate.fullname" .) -}}
+{{- $members := dig "spec" "replicas" 0 $existing | int -}}
+{{- if and (gt $members 1) (lt (dig "status" "readyReplicas" 0 $existing | int) $members) -}}
+{{- $guard := include "quorate.guard" . -}}
+{{- if not (and $guard (lookup "admissionregistration.k8s.io/v1" "ValidatingAdmissionPolicyBinding" "" $guard)) }}true{{ end -}}
+{{- end -}}
+{{- end -}}
+
 {{/* The domain in which each pod has a name. */}}
 {{- define "quorate.domain" -}}
 {{- printf "%s.%s.svc.%s" (include "quorate.headless" .) .Release.Namespace .Values.clusterDomain -}}

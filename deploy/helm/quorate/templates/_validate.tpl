@@ -95,8 +95,6 @@
 {{- if not (has $survivor (list "" "<nil>")) -}}
   {{- if not (regexMatch (printf "^%s-(0|[1-9][0-9]*)$" (include "quorate.fullname" .)) $survivor) -}}
     {{- $faults = append $faults (printf "recoverFrom: it is the name of a pod, such as %s-0" (include "quorate.fullname" .)) -}}
-  {{- else if semverCompare "<1.27-0" .Capabilities.KubeVersion.Version -}}
-    {{- $faults = append $faults "recoverFrom: it needs Kubernetes 1.27. With `helm template`, set --kube-version" -}}
   {{- end -}}
 {{- end -}}
 

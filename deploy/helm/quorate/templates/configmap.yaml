@@ -1,4 +1,4 @@
-# Not part of the pod template: these change while a member is down, when a rolling update would cost the quorum.
+# Not part of the pod template: these change while a member is down, when a rolling update has to wait.
 apiVersion: v1
 kind: ConfigMap
 metadata:

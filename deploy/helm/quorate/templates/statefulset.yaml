@@ -18,10 +18,14 @@ spec:
   replicas: {{ .Values.replicaCount }}
   {{- end }}
   serviceName: {{ include "quorate.headless" . }}
-  # The members of a new cluster wait for each other, so they have to start together. Updates still go pod by pod.
+  # The members of a new cluster wait for each other, so they have to start together. guard.yaml makes updates safe.
   podManagementPolicy: {{ .Values.podManagementPolicy | default "Parallel" }}
+  {{- if include "quorate.holdsPods" . }}
+  updateStrategy: {type: OnDelete, rollingUpdate: null}
+  {{- else }}
   # Without a partition, a deleted pod may come back with the old settings, such as those of `recoverFrom`.
   updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
+  {{- end }}
   minReadySeconds: 10
   selector:
     matchLabels: {{- include "quorate.selector" . | nindent 6 }}
@@ -145,10 +149,11 @@ spec:
             defaultMode: 0400
         {{- end }}
         {{- with include "quorate.foundingRecord" . }}
-        # With the items named, the pod waits until Kubernetes has filled the secret.
+        # A member with data needs no token. One without data waits until Kubernetes has filled in these files.
         - name: founding-token
           secret:
             secretName: {{ . }}
+            optional: true
             items: [{key: token, path: token}, {key: ca.crt, path: ca.crt}, {key: namespace, path: namespace}]
         {{- end }}
   {{- if .Values.persistence.enabled }}
