@@ -105,7 +105,19 @@ fn a_cluster_is_founded_once() {
         .await;
         member.stop();
 
-        // A member with data does not depend on Kubernetes.
+        // A member with data does not depend on Kubernetes, nor on its token.
+        let file = other.temp.path().join("serviceaccount/token");
+        for (text, error) in [(Some("stale"), "401"), (Some(""), "is empty"), (None, "cannot read")]
+        {
+            text.map_or_else(|| fs::remove_file(&file), |text| fs::write(&file, text)).unwrap();
+            let mut member = other.start();
+            member.client().put("key", error).await.unwrap();
+            let line = member.wait_logged(NO_API);
+            assert!(line["error"].as_str().unwrap().contains(error), "{line}");
+            assert!(line["hint"].as_str().unwrap().contains("delete the Secret"), "{line}");
+            member.stop();
+        }
+        fs::write(&file, token).unwrap();
         drop(api);
         other.start().wait_logged(NO_API);
     });

@@ -37,6 +37,32 @@ enum Other {
     Replace,
 }
 
+/// Why a call to Kubernetes has failed.
+enum Failure {
+    /// A file of the account is missing or empty, or Kubernetes does not accept the token.
+    Token(String),
+    Api(String),
+}
+
+impl Failure {
+    fn log(&self, configmap: &str) {
+        let (error, hint) = match self {
+            Failure::Token(error) => (
+                error,
+                "the pod has no valid token, and Kubernetes does not renew that of the chart. If \
+                 this lasts, delete the Secret that has this ConfigMap's name, and let an upgrade \
+                 or a sync create it again. Until then, a member without data waits",
+            ),
+            Failure::Api(error) => (
+                error,
+                "the pod has to reach Kubernetes' API, with the rights to get, create and patch \
+                 this ConfigMap. Until then, a member without data waits",
+            ),
+        };
+        tracing::warn!(configmap, error = error.as_str(), hint, "cannot use the founding record");
+    }
+}
+
 impl FoundingRecord {
     pub(super) fn of(config: &Config) -> Option<Self> {
         let name = &config.founding_record;
@@ -88,18 +114,12 @@ impl FoundingRecord {
         self.retry(async || self.write(cluster, Other::Replace).await).await;
     }
 
-    async fn retry<T>(&self, call: impl AsyncFn() -> Result<T, String>) -> T {
+    async fn retry<T>(&self, call: impl AsyncFn() -> Result<T, Failure>) -> T {
         let (log, mut pause) = (Seldom::every(LOG_EVERY), PAUSE_MIN);
         loop {
             match call().await {
                 Ok(answer) => return answer,
-                Err(error) if log.is_due() => tracing::warn!(
-                    configmap = self.name,
-                    error,
-                    hint = "the pod has to reach Kubernetes' API, with the rights to get, create \
-                            and patch this ConfigMap. Until then, a member without data waits",
-                    "cannot use the founding record"
-                ),
+                Err(failure) if log.is_due() => failure.log(&self.name),
                 Err(_) => {}
             }
             tokio::time::sleep(pause).await;
@@ -108,7 +128,7 @@ impl FoundingRecord {
     }
 
     /// Returns the ID of the recorded cluster.
-    async fn read(&self) -> Result<Option<String>, String> {
+    async fn read(&self) -> Result<Option<String>, Failure> {
         match self.call(Method::GET, "", String::new()).await? {
             (StatusCode::OK, map) if map["kind"] == "ConfigMap" => {
                 Ok(map["data"][KEY].as_str().map(str::to_owned))
@@ -122,7 +142,7 @@ impl FoundingRecord {
     }
 
     /// Returns whether the record names `cluster` now.
-    async fn write(&self, cluster: ClusterId, other: Other) -> Result<bool, String> {
+    async fn write(&self, cluster: ClusterId, other: Other) -> Result<bool, Failure> {
         // Server-side apply refuses to change a field of another manager, so the first write wins.
         // Unlike a POST, it can be permitted for a single name.
         let query = format!("?fieldManager=quorate-{cluster}&force={}", other == Other::Replace);
@@ -144,18 +164,18 @@ impl FoundingRecord {
         }
     }
 
-    /// Reads the account's files anew, because Kubernetes replaces them.
+    /// Reads the account's files anew, because they change when their Secret is created again.
     async fn call(
         &self,
         method: Method,
         query: &str,
         body: String,
-    ) -> Result<(StatusCode, Value), String> {
-        let failed = |error: reqwest::Error| with_causes(&error);
+    ) -> Result<(StatusCode, Value), Failure> {
+        let failed = |error: reqwest::Error| Failure::Api(with_causes(&error));
         let authorities = Certificate::from_pem_bundle(account("ca.crt")?.as_bytes());
         let client = Client::builder().no_proxy().timeout(TIMEOUT);
         let client = client.tls_certs_only(authorities.map_err(failed)?).build().map_err(failed)?;
-        let (server, namespace) = (api_server()?, account("namespace")?);
+        let (server, namespace) = (api_server().map_err(Failure::Api)?, account("namespace")?);
         let url = format!("{server}/api/v1/namespaces/{namespace}/configmaps/{}{query}", self.name);
         let request = client.request(method, url).bearer_auth(account("token")?);
         let request = request.header("content-type", "application/apply-patch+yaml").body(body);
@@ -174,11 +194,14 @@ async fn served_cluster(config: &Config, dialer: &Dialer) -> Option<ClusterId> {
     Some(answers.find(|it| it.members.iter().any(|member| !member.client_urls.is_empty()))?.id)
 }
 
-fn account(file: &str) -> Result<String, String> {
+fn account(file: &str) -> Result<String, Failure> {
     let path = Path::new(ACCOUNT).join(file);
     match std::fs::read_to_string(&path) {
+        Ok(text) if text.trim().is_empty() => {
+            Err(Failure::Token(format!("{} is empty", path.display())))
+        }
         Ok(text) => Ok(text.trim().to_owned()),
-        Err(error) => Err(format!("cannot read {}: {error}", path.display())),
+        Err(error) => Err(Failure::Token(format!("cannot read {}: {error}", path.display()))),
     }
 }
 
@@ -192,6 +215,8 @@ fn api_server() -> Result<String, String> {
     })
 }
 
-fn refusal(code: StatusCode, status: &Value) -> String {
-    format!("Kubernetes answers {code}: {}", status["message"].as_str().unwrap_or("no message"))
+fn refusal(code: StatusCode, status: &Value) -> Failure {
+    let message = status["message"].as_str().unwrap_or("no message");
+    let error = format!("Kubernetes answers {code}: {message}");
+    if code == StatusCode::UNAUTHORIZED { Failure::Token(error) } else { Failure::Api(error) }
 }
