@@ -55,8 +55,10 @@ commands network.md 'The Debian package has this command' >"$folder/root/package
 commands migration.md '#### 1. ' >"$folder/root/packages/unit"
 commands migration.md '#### 2. ' >"$folder/root/packages/takeover"
 commands migration.md '#### 3. ' >"$folder/root/packages/purge"
+fuse=()
+[[ ! -c /dev/fuse ]] || fuse=(--bind=/dev/fuse)
 systemd-nspawn --quiet --directory="$folder/root" --boot --private-network --register=no --keep-unit --machine=quorate-test \
-    --console=pipe ${PROGRAM:+--bind-ro="$PROGRAM:/opt/program"} </dev/null >"$folder/console" 2>&1 &
+    --console=pipe "${fuse[@]}" ${PROGRAM:+--bind-ro="$PROGRAM:/opt/program"} </dev/null >"$folder/console" 2>&1 &
 machine=$!
 inside() { nsenter --target "$(pgrep --parent $machine --exact systemd)" --all "$@"; }
 for _ in {1..900}; do
@@ -98,6 +100,58 @@ systemd-analyze verify quorate.service quorate-proxy.service quorate-backup.serv
     quorate-verify.service quorate-verify.timer || fail "a unit"
 systemd-analyze security quorate.service | tail -n 1
 ! systemctl show --property=After multi-user.target | grep -qw quorate.service || fail "a boot would wait for a quorum"
+
+# Waits up to two minutes for a command to succeed.
+eventually() {
+    local end=$((SECONDS + 120))
+    until "$@"; do
+        ((SECONDS < end)) || return 1
+        sleep 0.2
+    done
+}
+
+begin "a reload"
+file=/etc/quorate/quorate.yml
+has_reloaded() { [ "$(journalctl --unit=quorate | grep -c 'reloaded the configuration file')" = "$1" ]; }
+cp $file /packages/good.yml
+before=$(systemctl show --property=MainPID --value quorate)
+# The second line is worth a warning, which stops no reload.
+printf 'log-level: debug\ngrpc-keepalive-timeout: 10\n' >>$file
+systemctl reload quorate || fail "no reload"
+eventually has_reloaded 1 || fail "the member has not reloaded"
+echo 'backup_to: file:///mnt/quorate-backup/main' >>$file
+! systemctl reload quorate || fail "the reload of a bad file succeeds"
+cp /packages/good.yml $file
+systemctl reload quorate || fail "no reload after a failed one"
+eventually has_reloaded 2 || fail "the member has not reloaded twice"
+[ "$(systemctl show --property=MainPID --value quorate)" = "$before" ] || fail "a reload ends the member"
+took "reloaded, and refused a bad file"
+
+begin "a backup mount"
+share=/mnt/quorate-backup
+restarts() { timeout 120 systemctl restart quorate && quorate ctl put beside "$1" || fail "no member beside $1"; }
+has_backup() { compgen -G "$share/main/*" >/dev/null; }
+cp /etc/quorate/quorate.yml /packages/plain.yml
+printf 'quorate:\n  backup-to: file://%s/main\n' $share >>/etc/quorate/quorate.yml
+mkdir -p $share
+mount -t tmpfs -o uid="$(id -u quorate)",mode=700 tmpfs $share
+restarts "a sound mount"
+eventually has_backup || fail "no backup in $share"
+systemctl stop quorate
+umount $share
+if [ -c /dev/fuse ]; then
+    # Nobody reads the device, so each call hangs. Once it is closed, each call fails.
+    exec 9<>/dev/fuse
+    mount --internal-only -t fuse -o fd=9,rootmode=40000,user_id=0,group_id=0,allow_other silent $share
+    restarts "a silent mount"
+    exec 9>&-
+    ! stat $share 2>/dev/null || fail "the mount is not dead"
+    restarts "a dead mount"
+    umount --lazy --no-canonicalize $share
+fi
+cp /packages/plain.yml /etc/quorate/quorate.yml
+restarts "no mount"
+took "the member starts beside each"
 
 begin "a scheduled backup"
 bash -ex /packages/backup || fail "no backup"
