@@ -103,15 +103,18 @@ func TestCertificatesSecureACluster(t *testing.T) {
 	const asRoot = ". cluster/clients/root/ctl.env\n"
 	eventually(t, "a healthy cluster", func() bool { return works(shell(asRoot + "quorate ctl endpoint health")) })
 	shell(block("auth enable")).succeeds()
-	steps := shell(onLoopback(block("client app"))).succeeds()
+	issue := shell(onLoopback(block("client app")) + "quorate cert --dir cluster client counter")
+	issue.succeeds()
+	steps := read(issue.stdout)
 	shell(block("renew")).succeeds()
 	shell(asRoot + strings.Join(regexp.MustCompile(`quorate ctl (user|role) .*`).FindAllString(steps, -1), "\n")).succeeds()
 
-	counter := "cd cluster/clients/app; ENDPOINTS=https://" + clients[0] + " CACERT=ca.crt CERT=client.crt KEY=client.key counter "
-	if got := shell(counter + "/app/a").succeeds(); got != "1" {
+	count := "; ENDPOINTS=https://" + clients[0] + " CACERT=ca.crt CERT=client.crt KEY=client.key counter a"
+	eventually(t, "the user's rights", func() bool { return works(shell("cd cluster/clients/counter" + count)) })
+	if got := shell("cd cluster/clients/counter" + count).succeeds(); got != "1" {
 		t.Fatal("the counter is ", got)
 	}
-	if works(shell(counter + "/other")) {
+	if works(shell("cd cluster/clients/app" + count)) {
 		t.Error("app has written outside its prefix")
 	}
 

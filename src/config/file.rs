@@ -1,8 +1,8 @@
 //! Reads the YAML (or JSON) configuration file.
 //!
-//! A file that works with etcd has to work here. So a slip in one of etcd's keys has the effect that
-//! it has in etcd, and gives a warning. The same slip in one of Quorate's own keys is an error.
-//! These stand at the top level, or in the section `quorate`.
+//! A file that works with etcd has to work here. So a slip in one of etcd's keys has the effect
+//! that it has in etcd, and gives a warning. The same slip in one of Quorate's own keys is an
+//! error. These stand at the top level, or in the section `quorate`.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -102,8 +102,10 @@ impl Reader<'_> {
                 (self.place(&key, entry), winners[&entry.key.to_ascii_lowercase()]);
             let setting = keys::find(&key);
             let is_own =
-                key.eq_ignore_ascii_case(OWN_SECTION) || setting.is_some_and(Setting::is_own);
-            if !std::ptr::eq(entry, winner) {
+                key.eq_ignore_ascii_case(OWN_SECTION) || setting.is_some_and(Setting::is_only_own);
+            // etcd merges sections that differ in their case.
+            let is_merged = !is_own && setting.is_none() && keys::is_section(&key);
+            if !std::ptr::eq(entry, winner) && !(is_merged && entry.key != winner.key) {
                 let line = winner.line;
                 let what =
                     format!("it is repeated in line {line}, which replaces this one: keep one");
@@ -117,10 +119,7 @@ impl Reader<'_> {
                 Some(setting) => self.setting(setting, place, &entry.value),
                 None if !keys::is_section(&key) => self.unknown(place, &entry.value),
                 None if is_map(&entry.value) => self.section(&format!("{key}."), &entry.value),
-                None => {
-                    let found = entry.value.value();
-                    self.refuse(place, format!("want keys and values below it, found {found}"));
-                }
+                None => self.refuse(place, "want keys and values below it".to_owned()),
             }
         }
     }
@@ -180,6 +179,9 @@ impl Reader<'_> {
                 let source = Box::new(ConfigError::FileUrls { key, what });
                 return self.sources.faults.push(ConfigError::At { place, source });
             }
+            Err(Refusal::Form(_)) if setting.is_secret() => {
+                return self.refuse(place, "want a text: put it in quotes".to_owned());
+            }
             Err(Refusal::Form(what)) => return self.refuse(place, what),
             Err(Refusal::Negative(value)) => {
                 let set = set_negative(setting.name(), &mut slot, value);
@@ -231,6 +233,9 @@ fn unchanged(node: &Node) -> Result<(), Refusal> {
 fn engine_options(entries: &[Entry]) -> Result<Value, Refusal> {
     let mut options = serde_json::Map::new();
     for Entry { key, value, .. } in entries {
+        if let Some(what) = octal(value) {
+            return Err(format!("{key}: {what}").into());
+        }
         let value = match (value.value(), Unit::of_number(key)) {
             (Value::String(text), Some(unit)) if text.parse::<u64>().is_err() => {
                 unit.read(&text).map_err(|what| format!("{key}: {what}"))?.into()
@@ -244,14 +249,28 @@ fn engine_options(entries: &[Entry]) -> Result<Value, Refusal> {
     Ok(options.into())
 }
 
+fn octal(node: &Node) -> Option<String> {
+    let Shape::Scalar(value, typed) = &node.shape else { return None };
+    let differs = typed.parse::<u64>().is_ok_and(|it| value.is_u64() && *value != it);
+    (typed.starts_with('0') && differs)
+        .then(|| format!("YAML reads {typed} as the octal number {value}: remove the leading 0"))
+}
+
 /// Says why the number that is now in `slot` is hardly what its author meant.
 fn doubt(setting: Setting, node: &Node, slot: &Slot<'_>, unit: Option<Unit>) -> Option<String> {
     let Shape::Scalar(value, typed) = &node.shape else { return None };
-    if typed.starts_with('0') && typed.parse::<u64>().is_ok_and(|it| value.is_u64() && *value != it)
+    if let Some(what) = octal(node) {
+        return Some(what);
+    }
+    let least = match setting.key {
+        "quota-backend-bytes" | "quota-physical-bytes" | "max-request-bytes" => Some((1024, "MiB")),
+        "heartbeat-interval" | "election-timeout" => Some((10, "s")),
+        _ => None,
+    };
+    if let Some(((least, meant), unit)) = least.zip(unit)
+        && value.as_u64().is_some_and(|it| (1..least).contains(&it))
     {
-        return Some(format!(
-            "YAML reads {typed} as the octal number {value}: remove the leading 0"
-        ));
+        return Some(format!("{typed} counts {}: add a unit, as in {typed}{meant}", unit.name()));
     }
     let time = match slot {
         Slot::Duration(time) if !time.is_zero() && !value.is_null() => **time,
@@ -272,7 +291,9 @@ fn doubt(setting: Setting, node: &Node, slot: &Slot<'_>, unit: Option<Unit>) -> 
     match value.is_string() {
         true => (time < least / 100).then(|| format!("{shown} is too short to be meant")),
         false => (time < least).then(|| {
-            format!("{typed} counts nanoseconds, so it is only {shown}: add a unit, as in {typed}s")
+            // Whoever writes millions knows the unit.
+            let meant = if time.as_millis() > 0 { shown.clone() } else { format!("{typed}s") };
+            format!("{typed} counts nanoseconds, so it is only {shown}: add a unit, as in {meant}")
         }),
     }
 }

@@ -27,6 +27,18 @@ impl Setting {
         self.flag.is_some_and(|flag| flag.group == Group::Own)
     }
 
+    /// Whether no file for etcd has it. etcd 3.5 has `enable-v2` too.
+    pub fn is_only_own(self) -> bool {
+        self.is_own() && self.key != "enable-v2"
+    }
+
+    /// Whether no message may show its value.
+    pub fn is_secret(self) -> bool {
+        let secrets =
+            ["discovery-password", "discovery-token", "discovery-config.client.auth.token"];
+        secrets.contains(&self.name())
+    }
+
     pub fn unit(self, slot: &Slot<'_>) -> Option<Unit> {
         match slot {
             Slot::Duration(_) => Some(Unit::Nanoseconds),
@@ -80,14 +92,15 @@ pub(crate) struct Meant {
 pub(crate) fn meant(key: &str) -> Option<Meant> {
     // Comparing costs the product of the lengths.
     let key = Some(key).filter(|key| key.len() <= 200)?;
+    if FLAGS.iter().any(|flag| flag.name == key && flag.key().is_none()) {
+        return None;
+    }
     let letters = |text: &str| text.to_lowercase().replace(|c: char| !c.is_alphanumeric(), "");
     let (whole, last) = (letters(key), letters(key.rsplit('.').next()?));
     let bare = [OWN_SECTION, "etcd"].iter().find_map(|prefix| last.strip_prefix(prefix));
     let typed = [&*whole, &*last, bare.unwrap_or(&last)];
-    // etcd 3.5 has `enable-v2` too.
-    let names = all().flat_map(|it| {
-        [it.key, it.name()].map(|name| (name, it.key, it.is_own() && it.key != "enable-v2"))
-    });
+    let names =
+        all().flat_map(|it| [it.key, it.name()].map(|name| (name, it.key, it.is_only_own())));
     let names = names.chain(sections().map(|it| (it, it, false)));
     let near = names.chain([(OWN_SECTION, OWN_SECTION, true)]).filter_map(|(name, key, is_own)| {
         let name = letters(name);

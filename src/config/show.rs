@@ -21,8 +21,6 @@ const DIFFER_IF_GIVEN: [&str; 4] = [
     "force-new-cluster-bump-amount",
     "discovery-fallback",
 ];
-const SECRETS: [&str; 3] =
-    ["discovery-password", "discovery-token", "discovery-config.client.auth.token"];
 
 impl Loaded {
     /// Returns the file. Secrets are masked, and so are the values of the flags in `masked`.
@@ -41,7 +39,10 @@ impl Loaded {
             for (depth, section) in sections.iter().enumerate().skip(shared) {
                 text += &format!("{}{section}:\n", "  ".repeat(depth));
             }
-            let is_secret = SECRETS.contains(&setting.name()) || masked.contains(&setting.name());
+            // The path of a discovery URL is its token.
+            let is_secret = setting.is_secret()
+                || setting.key == "discovery"
+                || masked.contains(&setting.name());
             let hide = |text: &str| match is_secret && !text.is_empty() {
                 true => "(hidden)".to_owned(),
                 false if setting.key.starts_with("discovery") || text.contains("://") => {

@@ -175,6 +175,9 @@ fn compaction(config: &mut Config) -> Verdict {
         text => text,
     };
     config.compaction.auto = Retention::parse(mode, retention).map_err(ConfigError::Retention)?;
+    if mode == CompactionMode::Revision && retention.contains(char::is_alphabetic) {
+        config.warnings.push(format!("--auto-compaction-retention {retention} is a time, so the mode revision compacts nothing: give a number of revisions, or the mode periodic"));
+    }
     Ok(())
 }
 

@@ -155,14 +155,28 @@ impl Folder {
         write_new(&self.path.join("clients").join(name), self.client_files(name)?)
     }
 
-    /// A member whose folder has been moved away no longer counts.
-    pub fn add_member(&mut self, member: &Member) -> Result<(), Error> {
-        let members = self.path.join("members");
-        self.cluster.members.retain(|it| it.name != member.name && members.join(&it.name).exists());
+    /// Returns the member of the same name that the record had.
+    pub fn add_member(&mut self, member: &Member) -> Result<Option<Member>, Error> {
+        let earlier = self.cluster.members.extract_if(.., |it| it.name == member.name).last();
         self.cluster.members.push(member.clone());
-        self.cluster.check()?;
-        write_new(&members.join(&member.name), self.member_files(member, true)?)?;
-        replace(&self.path.join(RECORD), &record(&self.cluster))
+        let record_path = self.path.join(RECORD);
+        self.cluster.check().map_err(|error| {
+            let path = record_path.display();
+            Error::Refused(format!(
+                "{error}. If a member has left the cluster, delete it in {path}"
+            ))
+        })?;
+        write_new(&self.home_of(member), self.member_files(member, true)?)?;
+        replace(&record_path, &record(&self.cluster)).map(|()| earlier)
+    }
+
+    fn home_of(&self, member: &Member) -> PathBuf {
+        self.path.join("members").join(&member.name)
+    }
+
+    /// The members whose folders are gone, and with them the keys that a renewal needs.
+    pub fn absent(&self) -> impl Iterator<Item = &Member> {
+        self.cluster.members.iter().filter(|it| !self.home_of(it).is_dir())
     }
 
     /// Renews the certificates of `names`, or all. Returns their paths. Nothing is replaced unless
@@ -170,7 +184,7 @@ impl Folder {
     pub fn renew(&self, names: &[String]) -> Result<Vec<PathBuf>, Error> {
         let mut all = vec![(PROMETHEUS.to_owned(), self.path.join(PROMETHEUS), client_leaf(None))];
         for member in &self.cluster.members {
-            let dir = self.path.join("members").join(&member.name);
+            let dir = self.home_of(member);
             all.extend(
                 self.member_leaves(member).map(|leaf| (member.name.clone(), dir.clone(), leaf)),
             );

@@ -59,8 +59,8 @@ struct Validity {
 #[derive(Parser)]
 #[command(name = "quorate init")]
 struct Init {
-    /// The members, as NAME=HOST with commas. HOST is a host name or an IP address, IPv6 in brackets.
-    /// HOST:PORT sets the client port, and takes the next two for peers and metrics.
+    /// The members, as NAME=HOST with commas. HOST is a host name or an IP address, IPv6 in
+    /// brackets. HOST:PORT sets the client port, and takes the next two for peers and metrics.
     /// HOST:CLIENT:PEER:METRICS sets all three
     #[arg(long, value_name = "LIST", required = true, value_delimiter = ',')]
     members: Vec<Member>,
@@ -135,10 +135,22 @@ pub fn run_cert(args: &[String]) -> ExitCode {
             Action::Client { name } => {
                 folder.add_client(&name).map(|()| steps::after_client(&folder, &name))
             }
-            Action::Member { member } => {
-                folder.add_member(&member).map(|()| steps::after_member(&folder, &member))
+            Action::Member { member } => Ok(match folder.add_member(&member)? {
+                None => steps::after_member(&folder, &member),
+                Some(earlier) => steps::after_reissue(&folder, &member, &earlier),
+            }),
+            Action::Renew { names } => {
+                let text = steps::after_renewal(&folder, &folder.renew(&names)?);
+                let absent = Vec::from_iter(folder.absent().map(|it| &*it.name)).join(", ");
+                if absent.is_empty() || !names.is_empty() {
+                    return Ok(text);
+                }
+                print!("{text}");
+                Err(Error::Refused(format!(
+                    "not renewed, because their folders are gone: {absent}. Issue each again with \
+                     `quorate cert member`, or delete it in ca/cluster.json if it has left the cluster"
+                )))
             }
-            Action::Renew { names } => Ok(steps::after_renewal(&folder, &folder.renew(&names)?)),
         }
     })
 }

@@ -48,7 +48,7 @@ fn starts(folder: &Folder, members: &[Member]) -> String {
 
 pub fn after_init(folder: &Folder) -> String {
     let [ca, prometheus, root] =
-        ["ca", "prometheus/prometheus.yml", "clients/root/ctl.env"].map(|it| below(folder, it));
+        ["ca", "prometheus", "clients/root/ctl.env"].map(|it| below(folder, it));
     format!(
         "\
 Wrote {}. Keep {ca} private: whoever has its keys can issue any certificate.
@@ -58,7 +58,7 @@ Wrote {}. Keep {ca} private: whoever has its keys can issue any certificate.
 {}
 2. Start Prometheus, or copy its folder to where it runs.
 
-     prometheus --config.file={prometheus}
+     prometheus --config.file={prometheus}/prometheus.yml --storage.tsdb.path={prometheus}/data
 
 3. Turn authentication on. Until then, every certificate may do everything.
 
@@ -107,6 +107,25 @@ Wrote {}.
         starts(folder, std::slice::from_ref(member)),
         member.address(member.metrics_port),
         member.url(member.client_port),
+    )
+}
+
+/// The steps for a member that is in the cluster already, and keeps its data.
+pub fn after_reissue(folder: &Folder, member: &Member, earlier: &Member) -> String {
+    let (name, url) = (&member.name, member.url(member.peer_port));
+    let own = below(folder, &format!("members/{name}"));
+    let update = match url == earlier.url(earlier.peer_port) {
+        true => String::new(),
+        false => format!("- Run: quorate ctl member update ID --peer-urls={}\n", word(&url)),
+    };
+    let files = match member.is_local() {
+        true => format!("Move `data` from its old folder into {own}"),
+        false => format!("Copy the files over those in {}", folder.homes(member).0),
+    };
+    format!(
+        "Wrote {own}, with new keys for the member {name}.\n\n{update}- Stop the member.\n- {files}.\n\
+         - Start the member.\n\n\
+         If {name} has lost its data instead, remove it from the cluster, and add it as a learner.\n"
     )
 }
 

@@ -4,11 +4,11 @@ use std::io::Write;
 use std::process::ExitCode;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, ValueHint};
+use quorate_backup::store::Location;
 use quorate_config::flags::{FLAGS, Flag, Group};
 use quorate_config::{Config, Loaded, Surroundings};
 use quorate_flags::amount::counted;
 use quorate_flags::command::{prepare, with_rules};
-use quorate_server::actors::backup::Destination;
 
 use crate::daemon::preflight::{self, Fault};
 
@@ -33,8 +33,8 @@ pub fn command() -> Command {
         .about("Lists all that a start would refuse or warn of")
         .long_about(format!(
             "Lists all that a start would refuse or warn of, and then exits with 1.\n\n\
-             Run it on the member's machine, as the member's user. It changes nothing, and the \
-             member may be running. {BESIDE}"
+             Run it on the member's machine, as the member's user and with its environment. It \
+             changes nothing, and the member may be running. {BESIDE}"
         ))
         .arg(Arg::new("allow-warnings").long("allow-warnings").action(ArgAction::SetTrue).help(
             "Exit with 0 if there are only warnings, which stop neither a start nor a reload",
@@ -122,11 +122,9 @@ fn show(args: &[String]) -> (String, bool) {
     }
     fill_in(&mut loaded);
     // A start refuses these settings if they hold a secret.
-    let mut without_key = loaded.config.clone();
-    without_key.backup.public_key.clear();
-    let key = &loaded.config.backup.public_key;
+    let (to, key) = (&loaded.config.backup.to, &loaded.config.backup.public_key);
     let masked = [
-        Destination::of(&without_key).is_err().then_some("backup-to"),
+        to.parse::<Location>().is_err().then_some("backup-to"),
         quorate_backup::keys::PublicKey::of_setting(key).is_err().then_some("backup-public-key"),
     ];
     (loaded.show(&Vec::from_iter(masked.into_iter().flatten())), true)

@@ -1,4 +1,5 @@
-//! Tests `quorate init` and `quorate cert`. The tutorial and the examples follow the manual's steps.
+//! Tests `quorate init` and `quorate cert`. The tutorial and the examples follow the manual's
+//! steps.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -78,6 +79,14 @@ fn nothing_is_overwritten_and_a_renewal_changes_only_certificates() {
         let is_private = path.metadata().unwrap().permissions().mode() & 0o77 == 0;
         assert!(is_private || !name.ends_with(".key"), "{path:?}");
     }
+
+    // A member whose folder is gone is still a member.
+    fs::remove_dir_all(temp.path().join("c/members/m1")).unwrap();
+    sh("quorate cert --dir c member new=10.0.0.77").unwrap();
+    assert!(sh("quorate config show c/members/new/quorate.yml").unwrap().contains("m1=https"));
+    assert!(sh("quorate cert --dir c renew").unwrap_err().contains("folders are gone: m1."));
+    let steps = sh("quorate cert --dir c member m1=10.0.0.78").unwrap();
+    assert!(steps.contains("member update") && !steps.contains("member add"), "{steps}");
 }
 
 #[test]
@@ -130,7 +139,7 @@ fn a_cluster_on_names_and_ipv6_grows_by_the_printed_steps() {
         let refusal = as_root(&format!(
             "ETCDCTL_CERT=c/{stem}.crt ETCDCTL_KEY=c/{stem}.key quorate ctl get k"
         ));
-        assert!(refusal.as_ref().is_err_and(|it| it.contains("user name is empty")), "{refusal:?}");
+        assert!(refusal.as_ref().is_err_and(|it| it.contains("permission denied")), "{refusal:?}");
     }
 
     sh("quorate cert --dir c renew").unwrap();

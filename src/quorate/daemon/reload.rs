@@ -12,6 +12,8 @@ use quorate_config::{Config, Reload, Surroundings};
 use quorate_server::actors::limits::{RuleKeeper, UseFile};
 use quorate_server::assembly;
 use quorate_server::runtime::spawn::{blocking, task};
+use quorate_storage::disk::OsDisk;
+use quorate_storage::wal;
 use quorate_telemetry::logging::{Logging, list};
 use quorate_telemetry::metrics::Metrics;
 use tokio::signal::unix::{SignalKind, signal};
@@ -55,6 +57,20 @@ pub(super) fn follow(config: &Config, logging: Logging) -> Running {
     running
 }
 
+/// Refuses a file with which the next start would not find the member's data. An empty file is one.
+fn keeps_its_data(running: &Config, next: &Config) -> Result<(), String> {
+    let (now, then) = (running.member.wal_dir(), next.member.wal_dir());
+    if now == then || wal::has_log(&OsDisk, &then).unwrap_or(false) {
+        return Ok(());
+    }
+    Err(format!(
+        "the member's WAL is in {}, but a start would look in {}: correct data-dir or wal-dir, or stop \
+         the member and move its data",
+        now.display(),
+        then.display()
+    ))
+}
+
 impl Reloader {
     async fn reload(&mut self) {
         let errors = self.apply().await.err().unwrap_or_default();
@@ -75,6 +91,9 @@ impl Reloader {
                 [errors, warnings].map(|it| Vec::from_iter(it.iter().map(ToString::to_string)));
             if !errors.is_empty() {
                 return Err(errors);
+            }
+            if let Some(config) = &config {
+                keeps_its_data(config, &loaded.config).map_err(|error| vec![error])?;
             }
             // Percentages refer to the quota that is in force.
             let config =

@@ -84,7 +84,7 @@ impl Destination {
         let retention = backup.retention.map_or("unlimited".to_owned(), in_words);
         tracing::info!(to, encrypted, interval = ?backup.interval, retention, "continuous backup is on");
         if let Some(dir) = location.directory() {
-            warn_of_shared_disk(dir.to_path_buf(), data_dir);
+            warn_of_shared_disk(dir, data_dir);
         }
         Ok(Some(Destination { store, key, thresholds: Thresholds::default() }))
     }
@@ -101,16 +101,17 @@ fn in_words(time: Duration) -> String {
     format!("{} {unit}{}", seconds / length, if seconds == length { "" } else { "s" })
 }
 
-/// Warns if the backup is on the same file system as the data. It checks on a separate thread,
+/// Warns if the backup is on the same file system as the data. It looks on a separate thread,
 /// because a network mount may hang.
-fn warn_of_shared_disk(store: PathBuf, data_dir: PathBuf) {
+fn warn_of_shared_disk(store: &Path, data_dir: PathBuf) {
     let device = |dir: &Path| dir.ancestors().find_map(|dir| Some(dir.metadata().ok()?.dev()));
-    let look = move || {
-        if device(&store) == device(&data_dir) {
-            tracing::warn!(directory = %store.display(), "the backup is on the member's own file system, and would be lost with it; check its mount");
-        }
-    };
+    let (tell, answer) = std::sync::mpsc::channel();
+    let own = store.to_path_buf();
+    let look = move || tell.send(device(&own) == device(&data_dir));
     std::thread::Builder::new().name("backup-mount".to_owned()).spawn(look).ok();
+    if answer.recv_timeout(Duration::from_secs(1)) == Ok(true) {
+        tracing::warn!(directory = %store.display(), "the backup is on the member's own file system, and would be lost with it; check its mount");
+    }
 }
 
 /// The parts of the member that the shipper uses.

@@ -304,7 +304,7 @@ fn http_and_grpc_can_have_ports_of_their_own() {
     daemon.stop();
 }
 
-/// Families of which a single member without v2, a proxy, limits or refusals can have no series.
+/// Families of which a single member with default settings and without refusals can have no series.
 fn is_of_others(name: &str) -> bool {
     [
         "etcd_network_",
@@ -319,6 +319,8 @@ fn is_of_others(name: &str) -> bool {
         "quorate_limit_requests_total",
         "quorate_limit_last_refusal_",
         "quorate_older_etcd_refusals_total",
+        "quorate_config_restart_pending",
+        "quorate_top_",
     ]
     .iter()
     .any(|prefix| name.starts_with(prefix))

@@ -34,6 +34,7 @@ impl Home {
             false => format!("{key}: {value}\n"),
         };
         let text = text
+            .replace("HOME", self.0.temp.path().to_str().unwrap())
             .replace("CLIENT", &self.0.client.to_string())
             .replace("PEER", &self.0.peer.to_string());
         self.put("q.yml", &(base.map(line).concat() + &text));
@@ -88,7 +89,7 @@ const SLIPS: &[(&str, &str, &str)] = &[
     ("max_wals: 1", "warning: q.yml:7: max_wals:", "the key is max-wals"),
     ("cert-file: c", "warning: q.yml:7: cert-file:", "client-transport-security.cert-file"),
     ("---\nquorate:\n  backup-to: file:///b", "error: q.yml:8: quorate:", "second document"),
-    ("---\nbackup-to: file:///b\nx: [", "error: q.yml:8: backup-to:", "second document"),
+    ("---\nbackup-to: file:///b", "error: q.yml:8: backup-to:", "second document"),
     ("---\nmax-wals: 1", "warning: q.yml:8: max-wals:", "second document"),
     ("grpc-keepalive-interval: 30", "warning: q.yml:7: grpc-keepalive-interval:", "only 30ns"),
     ("scrub-interval: 86400", "error: q.yml:7: scrub-interval:", "as in 86400s"),
@@ -99,6 +100,14 @@ const SLIPS: &[(&str, &str, &str)] = &[
     ("memory-budget-bytes: 512", "error: q.yml:7: memory-budget-bytes:", "at least"),
     ("quota-backend-bytes: 2 gigs", "error: q.yml:7: quota-backend-bytes:", "such as 512MiB"),
     ("snapshot-count: 010000", "warning: q.yml:7: snapshot-count:", "octal number 4096"),
+    ("engine-options: {cache-bytes: 0100000000}", "error: q.yml:7:", "octal number 16777216"),
+    ("enable-v2: false\nenable-v2: false", "warning: q.yml:7: enable-v2:", "repeated in line 8"),
+    ("max-connection-age-grace: 500000000", "error: q.yml:7:", "as in 500ms"),
+    ("backup-to: file://HOME/b", "warning: q.yml:7: backup-to:", "own file system"),
+    ("Client-Transport-Security: {client-cert-auth: true}\nclient-transport-security: {}", "warning: q.yml:7:", "ignoring client cert auth"),
+    ("quota-backend-bytes: 8", "warning: q.yml:7: quota-backend-bytes:", "as in 8MiB"),
+    ("heartbeat-interval: 1", "warning: q.yml:7: heartbeat-interval:", "counts milliseconds"),
+    ("auto-compaction-retention: 8h\nauto-compaction-mode: revision", "warning: q.yml:7:", "compacts nothing"),
     ("name: 01", "error: q.yml:7: name:", r#"quote it, as in "01""#),
     ("name: no", "error: q.yml:7: name:", "reads no as false"),
     ("initial-cluster-token: 012345", "error: q.yml:7: initial-cluster-token:", "as 5349"),
@@ -112,15 +121,15 @@ const SLIPS: &[(&str, &str, &str)] = &[
     ("engine: sled", "error: q.yml:7: engine:", "unknown engine"),
     ("engine-options: {cache: 1}", "error: q.yml:7: engine-options:", "unknown option"),
     ("limits-file: missing.yml", "error: q.yml:7: limits-file:", "No such file"),
-    ("backup-to: /b", "error: q.yml:7: backup-to:", "file://"),
+    ("backup-to: ftp://b", "error: q.yml:7: backup-to:", "s3://"),
     ("auth-token: jwt,sign-method=RS256,pub-key=none", "error: q.yml:7: auth-token:", "none"),
     ("initial-cluster: m2=http://PEER", "error: q.yml:7: initial-cluster:", "couldn't find local name"),
     ("listen-client-urls: http://db.example:1", "error: q.yml:7: listen-client-urls:", "expected IP"),
     ("listen-client-urls: http://192.0.2.1:1", "error: q.yml:7: listen-client-urls:", "cannot listen"),
     ("listen-metrics-urls: http://CLIENT", "error: q.yml:7: listen-metrics-urls:", "the same port"),
     ("listen-client-urls: https://CLIENT", "error: q.yml:7: listen-client-urls:", "must be provided"),
-    ("peer-transport-security:\n  cert-file: c\n  key-file: k", "error: q.yml:8:", "No such file"),
-    ("client-transport-security: {client-cert-auth: true}", "warning: q.yml:3:", "ignoring client cert auth"),
+    ("peer-transport-security:\n  cert-file: c\n  key-file: k\nlisten-peer-urls: https://PEER", "error: q.yml:8:", "No such file"),
+    ("client-transport-security: {client-cert-auth: true}", "warning: q.yml:7:", "ignoring client cert auth"),
 ];
 
 #[test]
@@ -133,6 +142,18 @@ fn each_slip_is_named_with_its_line() {
         assert!(code == 1 && is_named && said.lines().count() == 2, "{slip}\n{code}: {said}");
     }
     assert_eq!(fs::read_dir(home.0.temp.path()).unwrap().count(), 1, "it has written something");
+}
+
+#[test]
+fn no_message_shows_a_secret() {
+    let home = Home::new();
+    for auth in ["{password: 012345}", "{token: [012345]}", "root:012345"] {
+        home.write(&format!("discovery-config: {{client: {{auth: {auth}}}}}"));
+        let (code, said) = home.run("config check q.yml");
+        assert!(code == 1 && !said.contains("12345") && !said.contains("5349"), "{said}");
+    }
+    home.write("backup-to: s3://b/p?region=r");
+    assert!(home.run("config show q.yml").1.contains("s3://b/p?region=r"));
 }
 
 #[test]

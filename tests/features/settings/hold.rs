@@ -37,7 +37,8 @@ fn a_misspelled_hold_is_an_unknown_setting() {
     let (config, notices) = served(load(&[], &[(&name, "false")]));
     assert_eq!(config.hold(), Hold::Default);
     assert!(notices.contains(&Notice::VariableUnknown { name }), "{notices:?}");
-    assert_eq!(hold(file("hold_cluster_version: false")), Hold::Default);
+    let refused = file("hold_cluster_version: false").0;
+    assert!(matches!(refused, Err(ConfigError::Key { .. })), "{refused:?}");
     let refused = load(&["--hold_cluster_version"], &[]).0;
     assert!(matches!(refused, Err(ConfigError::UnknownFlag(_))), "{refused:?}");
 }

@@ -688,7 +688,7 @@ fn a_file_with_wrong_values_is_refused_by_line_and_key() {
         ("log-outputs: stderr", r#"F:1: log-outputs: want an array of texts, found "stderr""#),
         ("name: [a]", r#"F:1: name: want a text, found ["a"]"#),
         ("feature-gates: X=true", "F:1: feature-gates: unrecognized feature gate: X"),
-        ("socket-options: 1", "F:1: socket-options: want keys and values below it, found 1"),
+        ("socket-options: 1", "F:1: socket-options: want keys and values below it"),
         (
             "advertise-client-urls: x",
             "F:1: advertise-client-urls: unexpected error setting up advertise-peer-urls: URL scheme must be http, https, unix, or unixs: x",

@@ -31,10 +31,7 @@ fn the_level_and_the_limits_apply_at_once_and_the_rest_is_reported() {
     };
     let doctor = || home.run(&format!("ctl --endpoints={} doctor", home.0.client)).1;
     for name in ["a", "b"] {
-        home.put(
-            &format!("{name}.yml"),
-            &format!("- {{name: r, prefix: /{name}/, max-writes: 0}}"),
-        );
+        home.put(&format!("{name}.yml"), &format!("- {{name: r, prefix: /{name}/, block: true}}"));
     }
 
     // The misspelt key is a warning.
@@ -57,9 +54,11 @@ fn the_level_and_the_limits_apply_at_once_and_the_rest_is_reported() {
         doctor()
     );
 
-    for wrong in
-        ["limits-file: b.yml\nlog-level: fatal\nbackup_to: x", "limits-file: b.yml\nengine: lmdb"]
-    {
+    for wrong in [
+        "limits-file: b.yml\nlog-level: fatal\nbackup_to: x",
+        "limits-file: b.yml\nengine: lmdb",
+        "data-dir: dta",
+    ] {
         reload(&home, &member, wrong, REFUSED);
         assert!(!takes("/a/k") && takes("/b/k"));
         assert_eq!(gauges(), ["quorate_config_file_unusable 1", pending]);

@@ -43,8 +43,9 @@ fn any_value(slot: &Slot<'_>, rng: &mut Random) -> Value {
 fn what_is_shown_loads_as_the_same_settings_and_is_shown_alike() {
     let of_flags = FLAGS.iter().filter_map(|flag| Some((flag.key()?, flag.slot)));
     let keys = of_flags.chain(FILE_ONLY.iter().map(|it| (it.key, it.slot)));
-    let keys =
-        Vec::from_iter(keys.filter(|it| !it.0.ends_with(".token") && !it.0.ends_with("password")));
+    let is_masked =
+        |key: &str| [".token", "password", "discovery"].iter().any(|it| key.ends_with(it));
+    let keys = Vec::from_iter(keys.filter(|it| !is_masked(it.0)));
     let without_sources = |text: &str| {
         let lines = text.lines().map(|line| line.rsplit_once("  # line ").map_or(line, |it| it.0));
         Vec::from_iter(lines).join("\n")

@@ -125,7 +125,11 @@ fn assert_links_work(root: &Path) {
             let source = source.strip_prefix(repository().canonicalize().unwrap()).unwrap();
             let code = ["benches", "engines", "scripts", "src", "tests"];
             if repository().join(source).is_file() && !code.iter().any(|c| source.starts_with(c)) {
-                assert!(root.join(source).is_file(), "{}: no {target}", page.display());
+                assert!(
+                    root.join(folder).join(target).is_file(),
+                    "{}: no {target}",
+                    page.display()
+                );
                 links += 1;
             }
         }
