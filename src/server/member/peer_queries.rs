@@ -34,6 +34,13 @@ pub trait Leader: Send + Sync {
         deadline: Instant,
     ) -> LeaderFuture<'_, Option<pb::LeaseTimeToLiveResponse>>;
 
+    /// Asks whether a learner has caught up. Returns false if the leader is etcd.
+    fn has_caught_up(
+        &self,
+        id: MemberId,
+        deadline: Instant,
+    ) -> LeaderFuture<'_, Result<bool, ChangeError>>;
+
     /// Promotes a learner with the client's auth `token`, and returns the new member list.
     fn promote<'a>(
         &'a self,

@@ -285,6 +285,17 @@ impl Member {
                     return Ok(self.now().members.members().cloned().collect());
                 }
                 Err(ChangeError::NotLeader) => {
+                    // A certificate cannot be passed on to the leader, so this member proposes.
+                    if token.is_none() && self.published().auth.enabled() {
+                        self.check_quorum_after_promotion()?;
+                        let answer = self.leader.has_caught_up(id, self.deadline()).await?;
+                        let Some(has_caught_up) = answer else { continue };
+                        if has_caught_up? {
+                            self.propose_promotion(id).await?;
+                            self.metrics.learner_promote_successes.increment(1);
+                            return Ok(self.now().members.members().cloned().collect());
+                        }
+                    }
                     if let Some(answer) = self.leader.promote(id, token, self.deadline()).await? {
                         return answer;
                     }

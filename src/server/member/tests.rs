@@ -41,6 +41,14 @@ impl Leader for Leaderless {
         Box::pin(async { Err(NoAnswer::NoLeader) })
     }
 
+    fn has_caught_up(
+        &self,
+        _: MemberId,
+        _: Instant,
+    ) -> LeaderFuture<'_, Result<bool, ChangeError>> {
+        Box::pin(async { Err(NoAnswer::NoLeader) })
+    }
+
     fn promote<'a>(
         &'a self,
         _: MemberId,

@@ -22,6 +22,7 @@ use quorate_telemetry::logging::with_causes;
 use tokio::sync::Semaphore;
 use tokio::time::Instant;
 
+use super::auto_promote;
 use super::client::{self, CallError, Dialer};
 use super::renewals::{self, LEASES_MAX, Renewal, Renewals};
 use crate::member::{ChangeError, Leader, LeaderFuture, NOT_LEARNER, NoAnswer, RETRY};
@@ -272,6 +273,29 @@ impl Leader for LeaderClient {
             let reply = reply.lease_time_to_live_response?;
             (reply.id == request.id).then_some(Some(reply))
         }))
+    }
+
+    fn has_caught_up(
+        &self,
+        id: MemberId,
+        deadline: Instant,
+    ) -> LeaderFuture<'_, Result<bool, ChangeError>> {
+        let ask = move |url: Url| async move {
+            let request = Request::get(auto_promote::PATH.replace("{id}", &id.0.to_string()));
+            let request = request.body(Full::default()).expect("a path of digits makes a request");
+            let left = deadline.saturating_duration_since(Instant::now());
+            let answer = client::call(&self.dialer, &url, request, left).await.ok()?;
+            let reason = String::from_utf8_lossy(answer.body());
+            match answer.status() {
+                StatusCode::NO_CONTENT => Some(Ok(true)),
+                StatusCode::NOT_FOUND => Some(Ok(false)),
+                _ => [ChangeError::NotReady, ChangeError::NotFound]
+                    .into_iter()
+                    .find(|it| it.to_string() == reason.trim_end())
+                    .map(Err),
+            }
+        };
+        Box::pin(self.ask(deadline, ask))
     }
 
     fn promote<'a>(

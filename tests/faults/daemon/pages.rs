@@ -321,6 +321,7 @@ fn is_of_others(name: &str) -> bool {
         "quorate_older_etcd_refusals_total",
         "quorate_config_restart_pending",
         "quorate_top_",
+        "quorate_backup_open_history_",
     ]
     .iter()
     .any(|prefix| name.starts_with(prefix))

@@ -154,6 +154,31 @@ fn a_follower_passes_a_promotion_on_with_roots_token() {
     });
 }
 
+#[test]
+fn a_follower_promotes_for_roots_certificate() {
+    needs::require!(Slow);
+    if Program::from_env() == Program::Etcd {
+        return needs::missing("etcd's follower cannot pass a certificate's user on");
+    }
+    let deck = Deck::new();
+    run(async {
+        let mut cluster = secured(2, options(&deck)).await;
+        let (learner, id) = run_learner(&mut cluster, &[0, 1]).await;
+        let follower = cluster.leader_among(&[0, 1]).await ^ 1;
+        let [alice, root] =
+            ["alice", "root"].map(|name| user(&cluster, follower, &deck, &Leaf::client(name)));
+        assert_eq!(said(promote(&alice, id).await.unwrap_err()), denied());
+        assert_eq!(promote(&root, 7).await.unwrap_err().code(), Code::NotFound);
+        wait_for("the promotion", || async {
+            promote(&root, id).await.map_err(|it| it.to_string())
+        })
+        .await;
+        cluster.wait_serving(learner).await;
+        let again = promote(&root, id).await.unwrap_err();
+        assert!(again.message().contains("can only promote a learner"), "{again}");
+    });
+}
+
 /// A watch of alice's keys.
 async fn watch(api: &Api) -> Watching {
     let mut watching = api.watching();
