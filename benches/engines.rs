@@ -1,13 +1,12 @@
-//! Benchmarks the server's most frequent storage engine calls, for every built-in engine.
-//! `cargo bench` measures them, and `cargo test` runs each once. To compare engines for a
-//! deployment, see `quorate bench engines`.
+//! Benchmarks the bare calls of every built-in engine, for their authors. `cargo bench` measures
+//! them, and `cargo test` runs each once. To choose an engine, use `quorate bench engines`.
 
 use std::ops::{Bound, ControlFlow};
 use std::sync::Arc;
 
 use bytes::Bytes;
 use divan::{Bencher, counter::ItemsCount};
-use engine_api::{Batch, Durability, Engine, Options, Table};
+use engine_api::{Batch, Durability, Engine, EngineExt, Options, Table, scan_in_slices};
 use quorate_core::mvcc::encoding::revision_key;
 use quorate_core::types::Revision;
 
@@ -53,22 +52,60 @@ fn filled(name: &str) -> Filled {
     Filled { engine, _dir: dir }
 }
 
-/// A batch of the committer that need not reach the disk.
-#[divan::bench(args = names(), sample_count = 20)]
-fn commit_100_rows_buffered(bencher: Bencher<'_, '_>, name: &str) {
-    const BATCH: i64 = 100;
+/// Commits as a member does within 10 s: a batch for every 100 ms, and then a sync. Each batch is
+/// synced if other programs read the engine's files.
+fn commit_as_a_member(engine: &dyn Engine, batches: &[Batch]) {
+    let each =
+        if engine.abilities().others_read { Durability::Durable } else { Durability::Buffered };
+    batches.iter().for_each(|batch| engine.commit(batch, each).expect("a commit"));
+    engine.commit(&Batch::default(), Durability::Durable).expect("a sync");
+}
+
+#[divan::bench(args = names(), sample_count = 10)]
+fn commit_100_batches_of_100_rows(bencher: Bencher<'_, '_>, name: &str) {
     let filled = filled(name);
-    let mut next = ROWS;
+    let mut firsts = (ROWS..).step_by(100);
     bencher
-        .counter(ItemsCount::new(BATCH as usize))
-        .with_inputs(|| {
-            next += BATCH;
-            rows(next, BATCH)
-        })
-        .bench_local_values(|batch| {
-            filled.engine.commit(&batch, Durability::Buffered).expect("a commit");
-            batch
-        });
+        .counter(ItemsCount::new(100 * 100_usize))
+        .with_inputs(|| Vec::from_iter(firsts.by_ref().take(100).map(|first| rows(first, 100))))
+        .bench_local_refs(|batches| commit_as_a_member(&*filled.engine, batches));
+}
+
+/// A compaction syncs after every 1,000 deletes.
+fn delete_half(engine: &dyn Engine) {
+    for first in (0..ROWS).step_by(2000) {
+        let mut batch = Batch::default();
+        (first..first + 2000).step_by(2).for_each(|row| batch.delete(Table::Key, key(row)));
+        engine.commit(&batch, Durability::Durable).expect("a commit");
+    }
+}
+
+#[divan::bench(args = names(), sample_count = 10)]
+fn compact_half(bencher: Bencher<'_, '_>, name: &str) {
+    bencher
+        .counter(ItemsCount::new(ROWS as usize / 2))
+        .with_inputs(|| filled(name))
+        .bench_local_refs(|filled| delete_half(&*filled.engine));
+}
+
+#[divan::bench(args = names(), sample_count = 10)]
+fn reclaim_half(bencher: Bencher<'_, '_>, name: &str) {
+    let halved = || {
+        let filled = filled(name);
+        delete_half(&*filled.engine);
+        filled
+    };
+    bencher
+        .with_inputs(halved)
+        .bench_local_refs(|it| it.engine.reclaim_alone().expect("a reclaim"));
+}
+
+#[divan::bench(args = names(), sample_count = 10)]
+fn scan_all_rows(bencher: Bencher<'_, '_>, name: &str) {
+    let filled = filled(name);
+    bencher.counter(ItemsCount::new(ROWS as usize)).bench_local(|| {
+        scan_in_slices(&*filled.engine, &mut |_| ControlFlow::Continue(())).expect("a scan");
+    });
 }
 
 #[divan::bench(args = names(), sample_count = 20)]

@@ -50,8 +50,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, InPlace, OptionKind, OptionSpec, Options,
-    Reclaim, Reclaimed, Survives, View,
+    Abilities, About, Batch, Checksums, Durability, Engine, EngineError, InPlace, OptionKind,
+    OptionSpec, Options, Pace, Reclaim, Reclaimed, Reclaiming, Shrink, Space, Survives, View,
 };
 use engine_shared::files::{create_dir, failed, parent, remove_if_there};
 use engine_shared::poison::Poison;
@@ -239,10 +239,6 @@ impl Engine for Bbolt {
         &ABOUT
     }
 
-    fn others_read(&self) -> bool {
-        true
-    }
-
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         self.poison.check()?;
         Ok(Box::new(LONG_KEYS.view(self.snapshot())))
@@ -271,52 +267,36 @@ impl Engine for Bbolt {
         Ok(())
     }
 
-    /// Returns the size up to the high-water mark, as etcd does. The file can be a little larger,
-    /// since it grows in steps.
-    fn size(&self) -> Result<u64, EngineError> {
-        Ok(self.newest.read().store.size())
-    }
-
-    /// Returns the exact size of the pages reachable from the newest state.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        Ok(self.newest.read().store.size_in_use())
+    fn space(&self) -> Result<Space, EngineError> {
+        // As in etcd, the size ends at the high-water mark. The file grows in steps, so it can be a
+        // little larger.
+        let newest = self.newest.read();
+        Ok(Space::new(newest.store.size(), newest.store.size_in_use()))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(self.reclaim_rate)
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.rebuild(ALONE)
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities {
+            others_read: true,
+            files: Some(self),
+            reclaiming: Some(self),
+            shrink: Some(self),
+            checksums: Some(self),
+        }
     }
+}
 
-    fn in_place(&self) -> Option<InPlace> {
-        let store = &self.snapshot().store;
-        Some(InPlace::new(store.size().saturating_sub(store.size_in_use()), true))
-    }
-
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
-    }
-
-    fn cancel_reclaim(&self) {
-        self.reclaiming.cancel();
-    }
-
-    fn has_checksums(&self) -> bool {
-        self.has_checksums.load(Ordering::Acquire)
-    }
-
-    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
-        let mut writer = self.sound_writer()?;
-        let flow =
-            writer.committer.add_checksums(bytes).map_err(|error| self.poison.stop(error))?;
-        self.note_checksums(&writer.committer);
-        Ok(flow)
+impl engine_api::Files for Bbolt {
+    /// A start has read the whole file.
+    fn row_paths(&self) -> Vec<PathBuf> {
+        Vec::new()
     }
 
     /// Reads the pages in use, in file order. A commit waits for one slice at most.
-    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
         let mut left = self.sound_writer()?.committer.begin_scrub()?;
         while !left.is_empty() {
             let writer = self.sound_writer()?;
@@ -326,7 +306,46 @@ impl Engine for Bbolt {
                 break;
             }
         }
-        Ok(())
+        Ok(ControlFlow::Break(()))
+    }
+}
+
+impl Reclaiming for Bbolt {
+    fn cancel(&self) {
+        self.reclaiming.cancel();
+    }
+
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.rebuild(ALONE)
+    }
+
+    fn room(&self) -> Option<u64> {
+        None
+    }
+}
+
+impl Shrink for Bbolt {
+    fn estimate(&self) -> InPlace {
+        let store = &self.snapshot().store;
+        InPlace::new(store.size().saturating_sub(store.size_in_use()), true)
+    }
+
+    fn run(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
+    }
+}
+
+impl Checksums for Bbolt {
+    fn are_complete(&self) -> bool {
+        self.has_checksums.load(Ordering::Acquire)
+    }
+
+    fn extend(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        let mut writer = self.sound_writer()?;
+        let flow =
+            writer.committer.add_checksums(bytes).map_err(|error| self.poison.stop(error))?;
+        self.note_checksums(&writer.committer);
+        Ok(flow)
     }
 }
 

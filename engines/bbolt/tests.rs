@@ -7,7 +7,7 @@ use std::path::Path;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicUsize, Ordering};
 use std::sync::{OnceLock, Weak};
 
-use engine_api::Table;
+use engine_api::{EngineExt, Table};
 use engine_conformance::{Mirror, Model, Rng, numbered, undisturbed};
 
 use super::*;
@@ -1104,7 +1104,7 @@ fn trees_stay_in_order_under_random_changes() {
                 let checked = engine.check().unwrap_or_else(|error| panic!("{context}: {error}"));
                 assert_eq!(checked.rows, rows.len() as u64, "{context}");
                 let in_use = (checked.pages - checked.unused) * PAGE_BYTES as u64;
-                assert_eq!(engine.size_in_use().unwrap(), in_use, "{context}");
+                assert_eq!(engine.space().unwrap().in_use, in_use, "{context}");
                 if rng.one_in(6) {
                     views.push((engine.view().unwrap(), rows.clone()));
                 }
@@ -1151,17 +1151,29 @@ fn space_is_reused_while_no_view_needs_it() {
         }
     };
     churn(1, 100, 1);
-    let size = engine.size().unwrap();
+    let size = engine.space().unwrap().size;
     churn(100, 400, 1);
-    assert!(engine.size().unwrap() <= size * 2, "{size}, then {}", engine.size().unwrap());
+    assert!(
+        engine.space().unwrap().size <= size * 2,
+        "{size}, then {}",
+        engine.space().unwrap().size
+    );
     // Pages of buffered commits are reused without waiting for a durable commit.
-    let size = engine.size().unwrap();
+    let size = engine.space().unwrap().size;
     churn(400, 900, 1_000);
-    assert!(engine.size().unwrap() <= size * 2, "{size}, then {}", engine.size().unwrap());
+    assert!(
+        engine.space().unwrap().size <= size * 2,
+        "{size}, then {}",
+        engine.space().unwrap().size
+    );
     // A view does not block the reuse of pages that it cannot see.
     let view = engine.view().unwrap();
     churn(900, 1_500, 10);
-    assert!(engine.size().unwrap() <= size * 4, "{size}, then {}", engine.size().unwrap());
+    assert!(
+        engine.space().unwrap().size <= size * 4,
+        "{size}, then {}",
+        engine.space().unwrap().size
+    );
     let n = view.get(Table::Meta, b"n").unwrap().unwrap();
     assert_eq!(n[..], 899_u64.to_be_bytes());
     drop(view);
@@ -1302,7 +1314,7 @@ fn other_page_sizes_are_kept() {
                 engine.commit(&numbered(n), Durability::Durable).unwrap();
             }
             assert_eq!(check_numbered(&engine, "other pages"), n);
-            assert_eq!(engine.size().unwrap() % page_bytes as u64, 0);
+            assert_eq!(engine.space().unwrap().size % page_bytes as u64, 0);
         }
         // The second meta page is found even if the page size cannot be read from the first.
         let data = dir.path().join(DATA);

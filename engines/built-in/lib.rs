@@ -1,13 +1,14 @@
-//! The registry of built-in storage engines: how to open each engine, and where its files are.
+//! The storage engines of this program: how to open each, and where its files are. A program in
+//! another crate can [`add`] its own.
 
 #![forbid(unsafe_code)]
 
 use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, RwLock};
 
-use engine_api::{About, Engine, EngineError, OptionError, Options};
+use engine_api::{About, Engine, EngineError, OptionError, OptionKind, Options, Survives};
 use engine_checked::Checked;
 use engine_compressed::{Compressed, Settings};
 use engine_shared::compression;
@@ -19,7 +20,7 @@ pub use location::Home;
 pub mod list;
 mod location;
 
-type Open = fn(&Path, &Options) -> Result<Arc<dyn Engine>, EngineError>;
+type Open = &'static (dyn Fn(&Path, &Options) -> Result<Arc<dyn Engine>, EngineError> + Sync);
 
 /// An engine that a configuration can name.
 pub struct BuiltIn {
@@ -55,8 +56,8 @@ const SHARED: &str = "snap";
 /// The file name of etcd's database.
 const SHARED_FILE: &str = "db";
 
-/// The minimum size that engines accept for a cache or a write buffer.
-const CACHE_BYTES_MIN: u64 = 1 << 20;
+/// The directory in `member` that keeps the last damaged engine, under its original relative path.
+pub const DAMAGED: &str = "damaged";
 
 /// The engine of a member whose configuration does not name one.
 pub static DEFAULT: &BuiltIn = &REDB;
@@ -68,7 +69,7 @@ static REDB: BuiltIn = BuiltIn {
     overhead: Overhead { paged_bytes_max: 2 << 10, ..Overhead::DEFAULT },
     // The default for new directories. docs/engines.md ("Compression") states it.
     compresses_new: Some(false),
-    open: |dir, options| compressed(&REDB, engine_redb::Redb::open, dir, options),
+    open: &|dir, options| compressed(&REDB, engine_redb::Redb::open, dir, options),
 };
 
 static MEMORY: BuiltIn = BuiltIn {
@@ -77,7 +78,7 @@ static MEMORY: BuiltIn = BuiltIn {
     dir: None,
     overhead: Overhead::DEFAULT,
     compresses_new: None,
-    open: |_, _| Ok(Arc::new(engine_memory::Memory::new())),
+    open: &|_, _| Ok(Arc::new(engine_memory::Memory::new())),
 };
 
 static LMDB: BuiltIn = BuiltIn {
@@ -86,7 +87,7 @@ static LMDB: BuiltIn = BuiltIn {
     dir: Some("engine-lmdb"),
     overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
     compresses_new: Some(false),
-    open: |dir, options| compressed(&LMDB, engine_lmdb::Lmdb::open, dir, options),
+    open: &|dir, options| compressed(&LMDB, engine_lmdb::Lmdb::open, dir, options),
 };
 
 static FJALL: BuiltIn = BuiltIn {
@@ -95,7 +96,7 @@ static FJALL: BuiltIn = BuiltIn {
     dir: Some("engine-fjall"),
     overhead: Overhead { paged_bytes_max: 0, slack_bytes_max: 96 << 20 },
     compresses_new: None,
-    open: |dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
+    open: &|dir, options| checked(engine_fjall::Fjall::open(dir, options)?, dir),
 };
 
 static BBOLT: BuiltIn = BuiltIn {
@@ -104,7 +105,7 @@ static BBOLT: BuiltIn = BuiltIn {
     dir: Some(SHARED),
     overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
     compresses_new: None,
-    open: |dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
+    open: &|dir, options| Ok(Arc::new(engine_bbolt::Bbolt::open(dir, options)?)),
 };
 
 /// Wraps `engine` with row checksums. bbolt is not wrapped, because the checksums are stored as
@@ -130,12 +131,57 @@ fn compressed<E: Engine>(
     Ok(Arc::new(Compressed::open(checked, dir, settings)?))
 }
 
-/// All built-in engines, the default first.
+/// The engines that come with Quorate, the default first.
 pub static ALL: &[&BuiltIn] = &[&REDB, &LMDB, &FJALL, &BBOLT, &MEMORY];
+
+static ADDED: RwLock<Vec<&BuiltIn>> = RwLock::new(Vec::new());
+
+/// How the name of an engine's own directory begins.
+const DIR_PREFIX: &str = "engine-";
+
+fn is_name(name: &str) -> bool {
+    !name.is_empty() && name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9'))
+}
+
+/// Adds an engine to this program. Call it at the start of `main`.
+///
+/// `open` gets a directory that the engine has to itself, and has to create it if it is missing.
+/// The member adds row checksums. If the engine has the option `cache-bytes`, its default is
+/// lowered to fit the memory budget.
+///
+/// # Panics
+/// If the name is taken or has other characters than `a-z` and `0-9`, or if a member could lose
+/// data on this engine: a durable commit has to survive a power loss, and keys have to be able to
+/// have 32 KiB.
+pub fn add<E: Engine>(about: &'static About, open: fn(&Path, &Options) -> Result<E, EngineError>) {
+    let name = about.name;
+    assert!(is_name(name), "the name of engine {name:?} may only have a-z and 0-9");
+    assert!(find(name).is_none(), "there is an engine named {name} already");
+    let is_durable = about.durable_survives == Survives::PowerLoss;
+    assert!(is_durable, "the durable commits of engine {name} have to survive a power loss");
+    let takes_names = about.key_bytes_max.is_none_or(|most| most >= 32 << 10);
+    assert!(takes_names, "engine {name} has to take keys of 32 KiB");
+    let has_cache = about.options.iter().any(|option| option.name == "cache-bytes");
+    let open = move |dir: &Path, options: &Options| checked(open(dir, options)?, dir);
+    ADDED.write().expect("no holder panics").push(Box::leak(Box::new(BuiltIn {
+        about,
+        dir: Some(format!("{DIR_PREFIX}{name}").leak()),
+        open: Box::leak(Box::new(open)),
+        memory: if has_cache { &[("cache-bytes", 100)] } else { &[] },
+        // Nothing is known of its files, so the estimates of disk space assume the worst.
+        overhead: Overhead { paged_bytes_max: u64::MAX, ..Overhead::DEFAULT },
+        compresses_new: None,
+    })));
+}
+
+/// Returns the engines of this program: [`ALL`], and then the added ones.
+pub fn all() -> Vec<&'static BuiltIn> {
+    [ALL, &ADDED.read().expect("no holder panics")].concat()
+}
 
 /// Looks up an engine by name.
 pub fn find(name: &str) -> Option<&'static BuiltIn> {
-    ALL.iter().copied().find(|engine| engine.name() == name)
+    all().into_iter().find(|engine| engine.name() == name)
 }
 
 /// Returns the engine that uses etcd's own database file, if it is built in.
@@ -144,22 +190,47 @@ pub fn etcds() -> Option<&'static BuiltIn> {
 }
 
 /// Returns the engines that have files in this data directory.
+///
+/// # Errors
+/// If the directory cannot be read, or belongs to an engine that this program lacks. Nobody may
+/// take such a directory for empty or damaged.
 pub fn present(data_dir: &Path) -> std::io::Result<Vec<&'static BuiltIn>> {
     let mut present = Vec::new();
-    for engine in ALL {
+    for engine in all() {
         // After an interrupted install, the old files may exist only under the `.replaced` name.
         if let Some(home) = engine.home(data_dir)
             && (home.exists()? || home.file.is_none() && home.replaced().try_exists()?)
         {
-            present.push(*engine);
+            present.push(engine);
         }
     }
-    Ok(present)
+    // An interrupted repair has moved the only engine aside.
+    let member = data_dir.join("member");
+    match foreign(&member).or_else(|| foreign(&member.join(DAMAGED)).filter(|_| present.is_empty()))
+    {
+        None => Ok(present),
+        Some(name) => Err(std::io::Error::other(format!(
+            "it holds the data of engine {name}, which this program does not have: use the program \
+             that has written it, which can also convert it to one of {}. If member/{DIR_PREFIX}{name} is only a copy, move it away",
+            names()
+        ))),
+    }
+}
+
+/// Returns the name of an unknown engine that has a directory in `dir`. An interrupted install
+/// leaves that directory with a suffix.
+fn foreign(dir: &Path) -> Option<String> {
+    dir.read_dir().ok()?.flatten().find_map(|entry| {
+        let file = entry.file_name().into_string().ok()?;
+        let name = file.strip_prefix(DIR_PREFIX)?;
+        let name = name.strip_suffix(".replaced").unwrap_or(name);
+        (is_name(name) && find(name).is_none()).then(|| name.to_owned())
+    })
 }
 
 /// Returns the names of all engines, comma-separated, for use in messages.
 pub fn names() -> String {
-    let names: Vec<&str> = ALL.iter().map(|engine| engine.name()).collect();
+    let names: Vec<&str> = all().iter().map(|engine| engine.name()).collect();
     names.join(", ")
 }
 
@@ -198,8 +269,13 @@ impl BuiltIn {
         let (defaults, mut all) = (Options::defaults(self.about), given.clone());
         let wanted = self.memory_bytes(&defaults);
         for &(name, _) in self.memory {
-            let value = defaults.number(name) * bytes.min(wanted) / wanted;
-            all.entry(name.to_owned()).or_insert_with(|| value.max(CACHE_BYTES_MIN).to_string());
+            let value = defaults.number(name) * bytes.min(wanted) / wanted.max(1);
+            let least = match self.about.options.iter().find(|it| it.name == name).map(|it| it.kind)
+            {
+                Some(OptionKind::Number { min, .. }) => min,
+                _ => 0,
+            };
+            all.entry(name.to_owned()).or_insert_with(|| value.max(least).to_string());
         }
         Options::new(self.about, &all)
     }
@@ -251,6 +327,7 @@ impl fmt::Debug for BuiltIn {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use engine_api::EngineExt;
     use quorate_core::validate;
 
     #[test]
@@ -263,6 +340,18 @@ mod tests {
         }
         let given = [("cache-bytes".to_owned(), "99000000".to_owned())].into();
         assert_eq!(REDB.options_within(&given, 0).unwrap().number("cache-bytes"), 99_000_000);
+    }
+
+    #[test]
+    fn the_directory_of_an_unknown_engine_is_not_taken_for_empty() {
+        for place in ["engine-sled", "engine-sled.replaced", "damaged/engine-sled"] {
+            let dir = tempfile::tempdir().unwrap();
+            std::fs::create_dir_all(dir.path().join("member/engine-redb.old")).unwrap();
+            assert!(present(dir.path()).unwrap().is_empty());
+            std::fs::create_dir_all(dir.path().join("member").join(place)).unwrap();
+            let refusal = present(dir.path()).unwrap_err().to_string();
+            assert!(refusal.contains("the data of engine sled, which"), "{refusal}");
+        }
     }
 
     #[test]
@@ -335,7 +424,7 @@ mod tests {
             let data = tempfile::tempdir().unwrap();
             let dir = engine.dir(data.path()).unwrap_or_else(|| data.path().to_path_buf());
             let opened = engine.open(&dir, &Options::defaults(engine.about)).unwrap();
-            assert_eq!(opened.name(), engine.name());
+            assert_eq!(opened.about().name, engine.name());
         }
     }
 
@@ -355,9 +444,13 @@ mod tests {
                 let engine = engine.unwrap();
                 engine.commit(&std::mem::take(&mut batch), Durability::Durable).unwrap();
                 engine.reclaim().unwrap();
-                assert_eq!(engine.compression().is_some(), is_on == 1, "{kind:?}, {word}");
-                assert_eq!(engine.size().unwrap() < 1 << 20, is_on == 1, "{kind:?}, {word}");
-                sizes.push(engine.size_in_use().unwrap());
+                assert_eq!(
+                    engine.space().unwrap().compression.is_some(),
+                    is_on == 1,
+                    "{kind:?}, {word}"
+                );
+                assert_eq!(engine.space().unwrap().size < 1 << 20, is_on == 1, "{kind:?}, {word}");
+                sizes.push(engine.space().unwrap().in_use);
             }
             assert!(sizes.iter().all(|size| size.abs_diff(sizes[0]) < sizes[0] / 10), "{sizes:?}");
         }

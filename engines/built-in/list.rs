@@ -9,7 +9,7 @@ use clap::{Parser, ValueEnum};
 use engine_api::{OptionKind, OptionSpec};
 use serde_json::{Value, json};
 
-use super::{ALL, BuiltIn, DEFAULT};
+use super::{ALL, BuiltIn, DEFAULT, all};
 
 /// Lists the storage engines that are built in, with what they promise and how they can be set.
 #[derive(Parser, Debug)]
@@ -44,7 +44,7 @@ pub fn run(args: &[String]) -> ExitCode {
     };
     let text = match cli.write_out {
         Form::Table => table(),
-        Form::Json => format!("{:#}\n", json(ALL)),
+        Form::Json => format!("{:#}\n", json(&all())),
     };
     let mut out = io::stdout().lock();
     match out.write_all(text.as_bytes()).and_then(|()| out.flush()) {
@@ -74,9 +74,9 @@ fn default_of(spec: &OptionSpec) -> &str {
 /// Formats a block of lines for each engine, the default engine first.
 fn table() -> String {
     let mut text = String::new();
-    for engine in ALL {
+    for engine in all() {
         let about = engine.about;
-        let default = if *engine == DEFAULT { " (default)" } else { "" };
+        let default = if engine == DEFAULT { " (default)" } else { "" };
         // Writing to a string cannot fail.
         let _ = writeln!(text, "{}{default}: {}", about.name, about.summary);
         for (name, value) in [

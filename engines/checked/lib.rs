@@ -27,7 +27,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Op, Reclaimed, Table, View, scan_in_slices,
+    Abilities, About, Batch, Checksums, Durability, Engine, EngineError, EngineExt, Files, InPlace,
+    Op, Pace, Reclaimed, Reclaiming, Shrink, Space, Table, View, scan_in_slices,
 };
 use engine_shared::ONE_AT_A_TIME;
 use engine_shared::poison::Poison;
@@ -92,7 +93,7 @@ impl Checked {
     /// `Corrupt` if the root of the checksums is damaged or lost; `Unusable` if a newer release
     /// wrote it.
     pub fn open(inner: Arc<dyn Engine>) -> Result<Checked, EngineError> {
-        let place = format!("engine {}", inner.name());
+        let place = format!("engine {}", inner.about().name);
         Checked::named(inner, place)
     }
 
@@ -185,14 +186,6 @@ impl Engine for Checked {
         self.inner.about()
     }
 
-    fn others_read(&self) -> bool {
-        self.inner.others_read()
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        self.inner.row_files()
-    }
-
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         // The view is opened under the lock, so that it matches one of these two roots.
         let (raw, Roots { current, next }) = {
@@ -221,60 +214,72 @@ impl Engine for Checked {
         })
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.inner.size()
-    }
-
-    /// Excludes the checksums, so that migrating to them cannot exceed the quota.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        let (all, nodes) = (self.inner.size_in_use()?, self.root().node_bytes);
-        // Add a quarter for partly filled pages. The cap is for engines that compress their data.
-        Ok(all - (nodes + nodes / 4).min(all / 2))
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        self.inner.size_after_reclaim()
-    }
-
-    fn reclaim_room(&self) -> Option<u64> {
-        self.inner.reclaim_room()
-    }
-
-    fn reuses_free_space(&self) -> bool {
-        self.inner.reuses_free_space()
-    }
-
-    fn value_file(&self) -> Option<engine_api::ValueFile> {
-        self.inner.value_file()
+    fn space(&self) -> Result<Space, EngineError> {
+        let (space, nodes) = (self.inner.space()?, self.root().node_bytes);
+        // The checksums do not count, so that migrating to them cannot exceed the quota. A quarter
+        // is added for partly filled pages. The cap is for engines that compress their data.
+        Ok(Space { in_use: space.in_use - (nodes + nodes / 4).min(space.in_use / 2), ..space })
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.verify_and(|| self.inner.reclaim())
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.verify_and(|| self.inner.reclaim_alone())
+    fn abilities(&self) -> Abilities<'_> {
+        let inner = self.inner.abilities();
+        Abilities {
+            files: Some(self),
+            reclaiming: Some(self),
+            shrink: inner.shrink.and(Some(self)),
+            checksums: Some(self),
+            ..inner
+        }
+    }
+}
+
+impl Files for Checked {
+    fn row_paths(&self) -> Vec<PathBuf> {
+        self.inner.row_files()
     }
 
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        self.inner.in_place()
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
+        let flow = self.inner.scrub_files(pace)?;
+        self.damage.note(self.reload()).map(|()| flow)
     }
+}
 
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.verify_and(|| self.inner.shrink(is_alone))
-    }
-
-    fn cancel_reclaim(&self) {
+impl Reclaiming for Checked {
+    fn cancel(&self) {
         self.reclaiming.cancel();
         self.inner.cancel_reclaim();
     }
 
-    fn has_checksums(&self) -> bool {
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.verify_and(|| self.inner.reclaim_alone())
+    }
+
+    fn room(&self) -> Option<u64> {
+        self.inner.reclaim_room()
+    }
+}
+
+impl Shrink for Checked {
+    fn estimate(&self) -> InPlace {
+        self.inner.in_place().unwrap_or_default()
+    }
+
+    fn run(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.verify_and(|| self.inner.shrink(is_alone))
+    }
+}
+
+impl Checksums for Checked {
+    fn are_complete(&self) -> bool {
         self.root().is_complete()
     }
 
-    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
-        if self.has_checksums() {
+    fn extend(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        if self.are_complete() {
             return Ok(ControlFlow::Break(()));
         }
         self.as_writer(|unsynced, root| {
@@ -287,14 +292,6 @@ impl Engine for Checked {
             self.write(root, &batch, durability)?;
             Ok(if done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) })
         })
-    }
-
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
-        let flow = self.inner.scrub_files(pace)?;
-        self.damage.note(self.reload()).map(|()| flow)
     }
 }
 

@@ -1,7 +1,7 @@
 use std::ops::Bound::{self, Excluded, Included, Unbounded};
 
 use bytes::Bytes;
-use engine_api::Options;
+use engine_api::{EngineExt, Options};
 use engine_conformance::Rng;
 use engine_memory::Memory;
 

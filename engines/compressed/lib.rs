@@ -23,14 +23,13 @@ mod view;
 mod write;
 
 use std::cell::OnceCell;
-use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use engine_api::{
-    About, Batch, Compression, Durability, Engine, EngineError, Op, Reclaimed, Table, ValueFile,
-    View,
+    Abilities, About, Batch, Checksums, Compression, Durability, Engine, EngineError, EngineExt,
+    InPlace, Op, Reclaimed, Reclaiming, Shrink, Space, Table, ValueFile, View,
 };
 use engine_checked::Checked;
 use engine_shared::poison::Poison;
@@ -109,7 +108,7 @@ impl Compressed {
     /// Whether new values are compressed. The engine of an earlier release first needs its row
     /// checksums.
     fn is_on(&self) -> bool {
-        self.settings.is_on == Some(true) && self.inner.has_checksums()
+        self.settings.is_on == Some(true) && self.inner.are_complete()
     }
 
     fn open_view(&self) -> Result<CompressedView<'_>, EngineError> {
@@ -151,7 +150,7 @@ impl Compressed {
                 )));
             }
         }
-        let fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX && self.inner.has_checksums();
+        let fits = |value: &[u8]| value.len() <= VALUE_BYTES_MAX && self.inner.are_complete();
         match write::values(batch).all(|value| !is_frame(value) || fits(value)) {
             true => Ok(()),
             false => Err(EngineError::Unusable(
@@ -167,7 +166,7 @@ impl Compressed {
         reclaim: impl FnOnce() -> Result<Reclaimed, EngineError>,
     ) -> Result<Reclaimed, EngineError> {
         let _running = self.reclaiming.begin();
-        let before = self.inner.size()?;
+        let before = self.inner.space()?.size;
         let reclaimed =
             self.rewrite(rate).and_then(|()| self.reclaiming.check()).and_then(|()| reclaim());
         self.slack.store(0, Ordering::Relaxed);
@@ -176,21 +175,19 @@ impl Compressed {
 
     /// The bytes in use as if no value were compressed.
     fn uncompressed_bytes(&self) -> Result<u64, EngineError> {
-        Ok(self.inner.size_in_use()? + self.compression().map_or(0, |now| now.saved_bytes))
+        Ok(self.inner.space()?.in_use + self.compression().map_or(0, |now| now.saved_bytes))
+    }
+}
+
+impl Compressed {
+    fn compression(&self) -> Option<Compression> {
+        *self.summary.lock()
     }
 }
 
 impl Engine for Compressed {
     fn about(&self) -> &'static About {
         self.inner.about()
-    }
-
-    fn others_read(&self) -> bool {
-        self.inner.others_read()
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        self.inner.row_files()
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
@@ -207,77 +204,55 @@ impl Engine for Compressed {
         })
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.inner.size()
-    }
-
-    /// Counts the values uncompressed, so that what fits the quota also fits it in etcd.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        let slack = self.slack.load(Ordering::Relaxed).max(0);
-        Ok(self.uncompressed_bytes()?.saturating_sub(slack as u64))
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        self.inner.size_after_reclaim()
-    }
-
-    fn reclaim_room(&self) -> Option<u64> {
-        self.inner.reclaim_room()
-    }
-
-    fn reuses_free_space(&self) -> bool {
-        self.inner.reuses_free_space()
-    }
-
-    fn value_file(&self) -> Option<ValueFile> {
-        let file = self.inner.value_file()?;
+    fn space(&self) -> Result<Space, EngineError> {
+        let (space, slack) = (self.inner.space()?, self.slack.load(Ordering::Relaxed).max(0));
+        let compression = self.compression();
+        // Values count uncompressed, so that what fits the quota also fits it in etcd.
+        let in_use = space.in_use + compression.map_or(0, |now| now.saved_bytes);
         // A long value may shrink into a small row, so it is sure of only what both files have.
-        let shared = ValueFile { free_bytes: file.free_bytes.min(file.other_free_bytes), ..file };
-        Some(if self.is_on() { shared } else { file })
-    }
-
-    fn compression(&self) -> Option<Compression> {
-        *self.summary.lock()
+        let value_file = space.value_file.map(|file| match self.is_on() {
+            true => ValueFile { free_bytes: file.free_bytes.min(file.other_free_bytes), ..file },
+            false => file,
+        });
+        Ok(Space { in_use: in_use.saturating_sub(slack as u64), value_file, compression, ..space })
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rewrite_and(self.settings.reclaim_rate, || self.inner.reclaim())
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.rewrite_and(0, || self.inner.reclaim_alone())
+    fn abilities(&self) -> Abilities<'_> {
+        let inner = self.inner.abilities();
+        Abilities { reclaiming: Some(self), shrink: inner.shrink.and(Some(self)), ..inner }
     }
+}
 
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        let mut in_place = self.inner.in_place()?;
-        // The dictionaries stay, with their pieces of deleted values.
-        in_place.erases &= self.compression().is_none();
-        Some(in_place)
-    }
-
-    /// Leaves the values in their stored forms, because a rewrite needs room.
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.inner.shrink(is_alone)
-    }
-
-    fn cancel_reclaim(&self) {
+impl Reclaiming for Compressed {
+    fn cancel(&self) {
         self.reclaiming.cancel();
         self.inner.cancel_reclaim();
     }
 
-    fn has_checksums(&self) -> bool {
-        self.inner.has_checksums()
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.rewrite_and(0, || self.inner.reclaim_alone())
     }
 
-    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
-        self.inner.add_checksums(bytes)
+    fn room(&self) -> Option<u64> {
+        self.inner.reclaim_room()
+    }
+}
+
+impl Shrink for Compressed {
+    fn estimate(&self) -> InPlace {
+        let mut in_place = self.inner.in_place().unwrap_or_default();
+        // The dictionaries stay, with their pieces of deleted values.
+        in_place.erases &= self.compression().is_none();
+        in_place
     }
 
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
-        self.inner.scrub_files(pace)
+    /// Leaves the values in their stored forms, because a rewrite needs room.
+    fn run(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.inner.shrink(is_alone)
     }
 }
 

@@ -111,7 +111,7 @@ impl Compressed {
     /// Returns a random sample of all values.
     fn sample(&self) -> Result<Sample, EngineError> {
         let (mut sample, mut random) = (Sample::default(), fastrand::Rng::with_seed(0));
-        let (all_bytes, mut remaining) = (self.size_in_use()?.max(1), self.all_rows()?);
+        let (all_bytes, mut remaining) = (self.space()?.in_use.max(1), self.all_rows()?);
         while remaining.last.is_some() && sample.bytes() < SAMPLE_BYTES_MAX {
             self.next_slice(&mut remaining, |_, _, value| {
                 if may_shrink(value) && random.u64(..all_bytes) < SAMPLE_BYTES_MAX as u64 {

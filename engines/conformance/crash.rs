@@ -14,7 +14,7 @@ use std::thread;
 use std::time::Duration;
 
 use bytes::Bytes;
-use engine_api::{About, Batch, Durability, Engine, Survives, Table};
+use engine_api::{About, Batch, Durability, Engine, EngineExt, Survives, Table};
 use engine_powerloss::mark;
 use engine_shared::reclaim::BETWEEN_SLICES;
 

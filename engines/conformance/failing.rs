@@ -1,10 +1,11 @@
 //! An engine wrapper that injects a commit failure.
 
 use std::io;
-use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, View};
+use engine_api::{
+    Abilities, About, Batch, Durability, Engine, EngineError, Reclaimed, Space, View,
+};
 
 /// An engine for testing higher layers. It forwards every call until the n-th commit, which fails
 /// with an I/O error and changes nothing. Later views, commits and reclaims return `Poisoned`.
@@ -45,14 +46,6 @@ impl<E: Engine> Engine for Failing<E> {
         self.inner.about()
     }
 
-    fn others_read(&self) -> bool {
-        self.inner.others_read()
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        self.inner.row_files()
-    }
-
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         self.check()?;
         self.inner.view()
@@ -74,24 +67,8 @@ impl<E: Engine> Engine for Failing<E> {
         }
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.inner.size()
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.inner.size_in_use()
-    }
-
-    fn compression(&self) -> Option<engine_api::Compression> {
-        self.inner.compression()
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        self.inner.size_after_reclaim()
-    }
-
-    fn reclaim_room(&self) -> Option<u64> {
-        self.inner.reclaim_room()
+    fn space(&self) -> Result<Space, EngineError> {
+        self.inner.space()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
@@ -99,22 +76,8 @@ impl<E: Engine> Engine for Failing<E> {
         self.inner.reclaim()
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.check()?;
-        self.inner.reclaim_alone()
-    }
-
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        self.inner.in_place()
-    }
-
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.check()?;
-        self.inner.shrink(is_alone)
-    }
-
-    fn cancel_reclaim(&self) {
-        self.inner.cancel_reclaim();
+    fn abilities(&self) -> Abilities<'_> {
+        self.inner.abilities()
     }
 }
 

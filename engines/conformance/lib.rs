@@ -100,6 +100,7 @@ macro_rules! suite {
         $crate::suite!(@case $open, durable_survives_reopening $(#[$skip])?);
         $crate::suite!(@case $open, buffered_before_durable_survives_reopening $(#[$skip])?);
         $crate::suite!(@slow $open, random_operations_with_reopening $(#[$skip])?);
+        $crate::suite!(@case $open, a_moved_engine_keeps_to_its_own_files $(#[$skip])?);
         $crate::suite!(@case $open, reclaimed_state_survives_reopening $(#[$skip])?);
         $crate::suite!(@slow $open, shrink_comes_close_to_a_copy $(#[$skip])?);
         $crate::suite!(@slow $open, commits_go_on_during_a_shrink $(#[$skip])?);
@@ -220,7 +221,9 @@ mod tests {
     mod short_keys {
         use std::path::Path;
 
-        use engine_api::{About, Batch, Durability, Engine, EngineError, Op, Reclaimed, View};
+        use engine_api::{
+            Abilities, About, Batch, Durability, Engine, EngineError, Op, Reclaimed, Space, View,
+        };
 
         use crate::Model;
 
@@ -255,16 +258,16 @@ mod tests {
                 self.model.commit(batch, durability)
             }
 
-            fn size(&self) -> Result<u64, EngineError> {
-                self.model.size()
-            }
-
-            fn size_in_use(&self) -> Result<u64, EngineError> {
-                self.model.size_in_use()
+            fn space(&self) -> Result<Space, EngineError> {
+                self.model.space()
             }
 
             fn reclaim(&self) -> Result<Reclaimed, EngineError> {
                 self.model.reclaim()
+            }
+
+            fn abilities(&self) -> Abilities<'_> {
+                self.model.abilities()
             }
         }
 

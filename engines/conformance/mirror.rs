@@ -1,14 +1,16 @@
 //! Runs two engines side by side, which have to agree.
 
 use std::ops::{Bound, ControlFlow};
-use std::path::PathBuf;
 use std::sync::{Mutex, PoisonError};
 
 use bytes::Bytes;
-use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
+use engine_api::{
+    Abilities, About, Batch, Durability, Engine, EngineError, EngineExt, Reclaimed, Reclaiming,
+    Space, Table, View,
+};
 
-/// A test engine that runs every call on two engines and panics at the first difference. It returns
-/// the results and sizes of the first engine.
+/// A test engine that runs every call on two engines and panics at the first difference. It has the
+/// results, sizes and abilities of the first engine.
 #[derive(Debug)]
 pub struct Mirror<A, B> {
     first: A,
@@ -59,14 +61,6 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         self.first.about()
     }
 
-    fn others_read(&self) -> bool {
-        self.first.others_read() || self.second.others_read()
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        [self.first.row_files(), self.second.row_files()].concat()
-    }
-
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         let _turn = self.turn.lock().unwrap_or_else(PoisonError::into_inner);
         let (first, second) = both("view", self.first.view(), self.second.view())?;
@@ -79,49 +73,37 @@ impl<A: Engine, B: Engine> Engine for Mirror<A, B> {
         both("commit", first, self.second.commit(batch, durability)).map(drop)
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        both("size", self.first.size(), self.second.size()).map(|(size, _)| size)
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        let second = self.second.size_in_use();
-        both("size_in_use", self.first.size_in_use(), second).map(|(size, _)| size)
-    }
-
-    /// Like the sizes, this is the first engine's.
-    fn compression(&self) -> Option<engine_api::Compression> {
-        self.first.compression()
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        let second = self.second.size_after_reclaim();
-        both("size_after_reclaim", self.first.size_after_reclaim(), second).map(|(size, _)| size)
-    }
-
-    fn reclaim_room(&self) -> Option<u64> {
-        self.first.reclaim_room()
+    fn space(&self) -> Result<Space, EngineError> {
+        both("space", self.first.space(), self.second.space()).map(|(space, _)| space)
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         reclaimed(self.first.reclaim(), self.second.reclaim())
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
+    fn abilities(&self) -> Abilities<'_> {
+        let (first, second) = (self.first.abilities(), self.second.abilities());
+        // A shrink changes no row, so the second engine can do without.
+        Abilities {
+            others_read: first.others_read || second.others_read,
+            reclaiming: Some(self),
+            ..first
+        }
+    }
+}
+
+impl<A: Engine, B: Engine> Reclaiming for Mirror<A, B> {
+    fn cancel(&self) {
+        self.first.cancel_reclaim();
+        self.second.cancel_reclaim();
+    }
+
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
         reclaimed(self.first.reclaim_alone(), self.second.reclaim_alone())
     }
 
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        self.first.in_place()
-    }
-
-    /// Shrinks only the first engine, because a shrink changes no row.
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.first.shrink(is_alone)
-    }
-
-    fn cancel_reclaim(&self) {
-        self.first.cancel_reclaim();
-        self.second.cancel_reclaim();
+    fn room(&self) -> Option<u64> {
+        self.first.reclaim_room()
     }
 }
 

@@ -6,8 +6,8 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bytes::Bytes;
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Op, Reclaim, Reclaimed, Survives, Table, View,
-    is_empty_range,
+    Abilities, About, Batch, Durability, Engine, EngineError, Op, Reclaim, Reclaimed, Space,
+    Survives, Table, View, is_empty_range,
 };
 
 const ABOUT: About = About {
@@ -65,19 +65,19 @@ impl Engine for Model {
         Ok(())
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        let rows = self.rows();
+    fn space(&self) -> Result<Space, EngineError> {
         let bytes = |(key, value): (&Bytes, &Bytes)| (key.len() + value.len()) as u64;
-        Ok(rows.values().flatten().map(bytes).sum())
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.size()
+        let size = self.rows().values().flatten().map(bytes).sum();
+        Ok(Space::new(size, size))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
-        let size = self.size()?;
+        let size = self.space()?.size;
         Ok(Reclaimed { before: size, after: size })
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities::default()
     }
 }
 

@@ -11,7 +11,7 @@ use std::path::Path;
 use std::process::{Command, Stdio};
 use std::thread;
 
-use engine_api::{Durability, Engine};
+use engine_api::{Durability, Engine, EngineExt};
 use engine_powerloss::{Log, Metadata, trace};
 use tempfile::TempDir;
 

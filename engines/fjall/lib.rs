@@ -52,8 +52,8 @@ use std::thread::{self, JoinHandle};
 
 use bytes::Bytes;
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Op, OptionKind, OptionSpec, Options, Reclaim,
-    Reclaimed, Survives, Table, View, is_empty_range,
+    Abilities, About, Batch, Durability, Engine, EngineError, Files, Op, OptionKind, OptionSpec,
+    Options, Pace, Reclaim, Reclaimed, Reclaiming, Space, Survives, Table, View, is_empty_range,
 };
 use engine_shared::files::{Lock, create_dir, failed, lock, restrict};
 use engine_shared::long_keys::LongKeys;
@@ -377,10 +377,6 @@ impl Engine for Fjall {
         &ABOUT
     }
 
-    fn row_files(&self) -> Vec<PathBuf> {
-        vec![self.shared.dir.join(FJALL).join(TREES)]
-    }
-
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
         self.shared.poison.check()?;
         Ok(Box::new(LONG_KEYS.view(self.view_of_file())))
@@ -405,55 +401,57 @@ impl Engine for Fjall {
         result.map_err(|error| self.shared.stop_after(error))
     }
 
-    /// Returns the disk usage of all files. The tables count as of the last flush, compaction or
-    /// reclaim.
-    fn size(&self) -> Result<u64, EngineError> {
-        space::size(&self.shared)
-    }
-
-    /// Estimates the live size from counters that each commit updates: the bytes of all rows, plus
-    /// 24 per row for its lengths, sequence number, and share of indexes and filters. The result is
-    /// capped at the disk usage, which is lower when tables are compressed.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.shared.poison.check()?;
-        let own = self.current.read().own;
-        let live = own.bytes.saturating_add(own.rows.saturating_mul(24));
-        Ok(live.min(self.size()?))
-    }
-
-    /// Adds upper bounds for the headers and index entries of blocks, and for the files that even
-    /// empty trees have.
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
+    fn space(&self) -> Result<Space, EngineError> {
+        // The files that even empty trees have.
         const FIXED_BYTES: u64 = 128 << 10;
-        let live = self.size_in_use()?;
-        Ok((live + live / 32 + FIXED_BYTES).min(self.size()?))
-    }
-
-    /// A reclaim can work in steps, each of which copies the live rows of one table or of level 0.
-    fn reclaim_room(&self) -> Option<u64> {
-        Some(steps::room(&self.shared, self.size_in_use().ok()?))
-    }
-
-    /// An LSM tree always writes new files, and even needs extra space to compact the old ones.
-    fn reuses_free_space(&self) -> bool {
-        false
+        self.shared.poison.check()?;
+        // The tables count as of the last flush, compaction or reclaim.
+        let (size, own) = (space::size(&self.shared)?, self.current.read().own);
+        // Each row has about 24 bytes of lengths, sequence number, indexes and filters. Compressed
+        // tables can be smaller than their rows.
+        let in_use = own.bytes.saturating_add(own.rows.saturating_mul(24)).min(size);
+        Ok(Space {
+            // A thirty-second covers the headers and index entries of blocks.
+            after_reclaim: (in_use + in_use / 32 + FIXED_BYTES).min(size),
+            // An LSM tree always writes new files, and needs extra space to compact the old ones.
+            is_reused: false,
+            ..Space::new(size, in_use)
+        })
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         space::reclaim(self)
     }
 
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities { files: Some(self), reclaiming: Some(self), ..Abilities::default() }
+    }
+}
+
+impl Files for Fjall {
+    fn row_paths(&self) -> Vec<PathBuf> {
+        vec![self.shared.dir.join(FJALL).join(TREES)]
+    }
+
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
+        scrub::scrub(&self.shared, pace)
+    }
+}
+
+impl Reclaiming for Fjall {
     /// fjall cannot interrupt the compaction of a tree, so a compaction that has started runs to
     /// completion. Finished compactions are not undone.
-    fn cancel_reclaim(&self) {
+    fn cancel(&self) {
         self.shared.reclaiming.cancel();
     }
 
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
-        scrub::scrub(&self.shared, pace)
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.reclaim()
+    }
+
+    /// A reclaim can work in steps, each of which copies the live rows of one table or of level 0.
+    fn room(&self) -> Option<u64> {
+        Some(steps::room(&self.shared, self.space().ok()?.in_use))
     }
 }
 

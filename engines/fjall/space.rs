@@ -136,7 +136,7 @@ fn copy_fits(engine: &Fjall, free: u64) -> Result<bool, EngineError> {
         return Ok(false);
     }
     let unsealed = engine.writer.lock().unsealed;
-    Ok(engine.size_in_use()? + unsealed <= free - reserve(free))
+    Ok(engine.space()?.in_use + unsealed <= free - reserve(free))
 }
 
 /// Writes all rows so far to tables.

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use engine_api::EngineExt;
 use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, options};
 use launcher::TIMEOUT;
 
@@ -530,7 +531,7 @@ fn compressed_tables_take_less() {
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
         let size = engine.reclaim().unwrap().after;
-        assert!(engine.size_in_use().unwrap() <= engine.size().unwrap());
+        assert!(engine.space().unwrap().in_use <= engine.space().unwrap().size);
         let found = engine.view().unwrap().get(Table::Key, &77_u64.to_be_bytes()).unwrap();
         assert_eq!(found.unwrap(), format!("{:0400}", 77));
         size
@@ -637,7 +638,8 @@ fn the_size_follows_the_files() {
     let check = |engine: &Fjall| {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let (size, files) = (engine.size().unwrap(), space::occupied(dir.path()).unwrap());
+            let (size, files) =
+                (engine.space().unwrap().size, space::occupied(dir.path()).unwrap());
             if size.abs_diff(files) < 64 << 10 {
                 break;
             }
@@ -656,7 +658,7 @@ fn the_size_follows_the_files() {
     check(&engine);
     assert!(engine.shared.tables_bytes.load(Ordering::Relaxed) > 2_000_000);
     let after = engine.reclaim().unwrap().after;
-    assert!(engine.size().unwrap().abs_diff(after) < 64 << 10);
+    assert!(engine.space().unwrap().size.abs_diff(after) < 64 << 10);
     drop(engine);
     check(&open_small(dir.path()));
 }
@@ -690,7 +692,7 @@ fn a_failed_flush_poisons_with_its_reason() {
         engine.commit(&Batch::default(), Durability::Durable).unwrap_err(),
         engine.view().err().unwrap(),
         engine.reclaim().unwrap_err(),
-        engine.size_in_use().unwrap_err(),
+        engine.space().unwrap_err(),
     ] {
         assert!(matches!(again, EngineError::Poisoned(_)), "{again}");
     }

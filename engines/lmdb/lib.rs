@@ -68,8 +68,8 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, OptionKind, OptionSpec, Options, Reclaim,
-    Reclaimed, Survives, View,
+    Abilities, About, Batch, Durability, Engine, EngineError, Files, OptionKind, OptionSpec,
+    Options, Pace, Reclaim, Reclaimed, Reclaiming, Space, Survives, View,
 };
 use engine_shared::compression::COMPRESSION;
 use engine_shared::files::{Lock, create_dir, failed, lock, restrict, sync_dir, sync_new_dir};
@@ -275,13 +275,22 @@ impl Drop for Lmdb {
     }
 }
 
+impl Lmdb {
+    fn size(&self) -> Result<u64, EngineError> {
+        Ok(self.store().file_bytes()? + HEAD_BYTES)
+    }
+
+    /// Returns the size of all tables' pages, from LMDB's own counters. Excludes the pages of the
+    /// freelist.
+    fn size_in_use(&self) -> Result<u64, EngineError> {
+        self.poison.check()?;
+        Ok(self.store().bytes_in_use()? + HEAD_BYTES)
+    }
+}
+
 impl Engine for Lmdb {
     fn about(&self) -> &'static About {
         &ABOUT
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        Vec::from_iter(self.settings.read_ahead.then(|| self.store().path().to_path_buf()))
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
@@ -310,33 +319,25 @@ impl Engine for Lmdb {
         Ok(())
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        Ok(self.store().file_bytes()? + HEAD_BYTES)
-    }
-
-    /// Returns the size of all tables' pages, from LMDB's own counters. Excludes the pages of the
-    /// freelist.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.poison.check()?;
-        Ok(self.store().bytes_in_use()? + HEAD_BYTES)
+    fn space(&self) -> Result<Space, EngineError> {
+        Ok(Space::new(self.size()?, self.size_in_use()?))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(self.reclaim_rate)
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.rebuild(ALONE)
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities { files: Some(self), reclaiming: Some(self), ..Abilities::default() }
+    }
+}
+
+impl Files for Lmdb {
+    fn row_paths(&self) -> Vec<PathBuf> {
+        Vec::from_iter(self.settings.read_ahead.then(|| self.store().path().to_path_buf()))
     }
 
-    fn cancel_reclaim(&self) {
-        self.reclaiming.cancel();
-    }
-
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
         // A reclaim switches files under this lock.
         let writer = self.writer.lock();
         writer.head.verify_path(&self.dir.join(HEAD))?;
@@ -344,6 +345,20 @@ impl Engine for Lmdb {
         drop(writer);
         let path = self.store().path().to_path_buf();
         Ok(refresh_mapped(&path, &|bytes| self.store().unmap(bytes), pace))
+    }
+}
+
+impl Reclaiming for Lmdb {
+    fn cancel(&self) {
+        self.reclaiming.cancel();
+    }
+
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.rebuild(ALONE)
+    }
+
+    fn room(&self) -> Option<u64> {
+        None
     }
 }
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use bytes::Bytes;
-use engine_api::Table;
+use engine_api::{EngineExt, Table};
 use engine_conformance::{Mirror, Model, Rng, check_numbered, numbered, numbered_value, options};
 
 use super::*;

@@ -13,8 +13,8 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock};
 
 use bytes::Bytes;
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Op, Reclaim, Reclaimed, Survives, Table, View,
-    is_empty_range,
+    Abilities, About, Batch, Durability, Engine, EngineError, Op, Reclaim, Reclaimed, Space,
+    Survives, Table, View, is_empty_range,
 };
 use imbl::OrdMap;
 
@@ -124,19 +124,20 @@ impl Engine for Memory {
         Ok(())
     }
 
-    /// Returns an estimate: the keys, the values and the maps' overhead.
-    fn size(&self) -> Result<u64, EngineError> {
-        Ok(self.published().bytes)
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.size()
+    fn space(&self) -> Result<Space, EngineError> {
+        // This is an estimate: the keys, the values and the maps' overhead.
+        let bytes = self.published().bytes;
+        Ok(Space::new(bytes, bytes))
     }
 
     /// Does nothing: deleted rows are freed as soon as no view holds them.
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
-        let size = self.size()?;
+        let size = self.space()?.size;
         Ok(Reclaimed { before: size, after: size })
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities::default()
     }
 }
 
@@ -203,12 +204,12 @@ mod tests {
             batch.put(Table::Key, n.to_be_bytes().to_vec(), vec![0; 20]);
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
-        assert_eq!(engine.size().unwrap(), 100 * (4 + 20 + ROW_OVERHEAD));
+        assert_eq!(engine.space().unwrap().size, 100 * (4 + 20 + ROW_OVERHEAD));
         let mut batch = Batch::default();
         for n in 0..100_u32 {
             batch.delete(Table::Key, n.to_be_bytes().to_vec());
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
-        assert_eq!(engine.size().unwrap(), 0);
+        assert_eq!(engine.space().unwrap().size, 0);
     }
 }

@@ -42,8 +42,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, InPlace, OptionKind, OptionSpec, Options,
-    Reclaim, Reclaimed, Survives, View,
+    Abilities, About, Batch, Durability, Engine, EngineError, Files, InPlace, OptionKind,
+    OptionSpec, Options, Pace, Reclaim, Reclaimed, Reclaiming, Shrink, Space, Survives, View,
 };
 use engine_shared::compression::COMPRESSION;
 use engine_shared::files::{
@@ -197,13 +197,26 @@ impl Redb {
     }
 }
 
+impl Redb {
+    /// Returns the disk usage of redb's file and the value file. redb's file can be longer than the
+    /// space it occupies, since redb doubles the length whenever it needs more.
+    fn size(&self) -> Result<u64, EngineError> {
+        // Committed rows in memory will soon be in the file, so a quota must count them.
+        let store = self.store();
+        Ok(store.size()?.max(occupied(store.live_bytes())))
+    }
+
+    /// Returns an estimate, because redb's exact figure needs a walk of all pages. The estimate is
+    /// the file header, plus the bytes of all rows, plus a sixteenth for page headers and branches.
+    /// It ignores the space that deletes have left unused within pages.
+    fn size_in_use(&self) -> u64 {
+        occupied(self.store().live_bytes())
+    }
+}
+
 impl Engine for Redb {
     fn about(&self) -> &'static About {
         &ABOUT
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        vec![self.dir.join(DATA), self.store().values().file.path().to_path_buf()]
     }
 
     fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
@@ -227,64 +240,40 @@ impl Engine for Redb {
         Ok(())
     }
 
-    /// Returns the disk usage of redb's file and the value file. redb's file can be longer than the
-    /// space it occupies, since redb doubles the length whenever it needs more.
-    fn size(&self) -> Result<u64, EngineError> {
-        // Committed rows in memory will soon be in the file, so a quota must count them.
-        let store = self.store();
-        Ok(store.size()?.max(occupied(store.live_bytes())))
-    }
-
-    /// Returns an estimate, because redb's exact figure needs a walk of all pages. The estimate is
-    /// the file header, plus the bytes of all rows, plus a sixteenth for page headers and branches.
-    /// It ignores the space that deletes have left unused within pages.
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        Ok(occupied(self.store().live_bytes()))
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        let expected = self.store().usage().size_after_reclaim();
-        Ok(expected.max(self.size_in_use()?).min(self.size()?))
-    }
-
-    fn value_file(&self) -> Option<engine_api::ValueFile> {
-        let (size, used) = (self.size().unwrap_or(0), self.size_after_reclaim().unwrap_or(0));
-        Some(self.store().values().state(size, used))
+    fn space(&self) -> Result<Space, EngineError> {
+        let (store, size, in_use) = (self.store(), self.size()?, self.size_in_use());
+        let after_reclaim = store.usage().size_after_reclaim().max(in_use).min(size);
+        let value_file = Some(store.values().state(size, after_reclaim));
+        Ok(Space { after_reclaim, value_file, ..Space::new(size, in_use) })
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rebuild(self.reclaim_rate)
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.rebuild(ALONE)
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities {
+            files: Some(self),
+            reclaiming: Some(self),
+            shrink: Some(self),
+            ..Abilities::default()
+        }
+    }
+}
+
+impl Files for Redb {
+    fn row_paths(&self) -> Vec<PathBuf> {
+        vec![self.dir.join(DATA), self.store().values().file.path().to_path_buf()]
     }
 
-    fn in_place(&self) -> Option<InPlace> {
-        let store = self.store();
-        let free_bytes = store.values().file.length().saturating_sub(store.values().value_bytes());
-        Some(InPlace::new(free_bytes, false))
-    }
-
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
-    }
-
-    fn cancel_reclaim(&self) {
-        self.reclaiming.cancel();
-    }
-
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
         const SLICE_BLOCKS: usize = 256;
         // A reclaim switches files under this lock, and poisons the engine if it fails halfway.
         let writer = self.writer.lock();
         self.poison.check()?;
         self.store().verify_paths()?;
         drop(writer);
-        let mut flow = self.row_files().iter().try_for_each(|path| refresh(path, pace));
+        let mut flow = self.row_paths().iter().try_for_each(|path| refresh(path, pace));
         let (mut at, end) = (0, self.store().disk().sums.end());
         while at < end && flow.is_continue() {
             let blocks = SLICE_BLOCKS.min(end - at);
@@ -293,6 +282,32 @@ impl Engine for Redb {
             flow = pace((blocks * block_sums::BLOCK) as u64);
         }
         Ok(flow)
+    }
+}
+
+impl Reclaiming for Redb {
+    fn cancel(&self) {
+        self.reclaiming.cancel();
+    }
+
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.rebuild(ALONE)
+    }
+
+    fn room(&self) -> Option<u64> {
+        None
+    }
+}
+
+impl Shrink for Redb {
+    fn estimate(&self) -> InPlace {
+        let store = self.store();
+        let free_bytes = store.values().file.length().saturating_sub(store.values().value_bytes());
+        InPlace::new(free_bytes, false)
+    }
+
+    fn run(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.shrink_at(if is_alone { ALONE } else { self.reclaim_rate })
     }
 }
 

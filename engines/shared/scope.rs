@@ -4,8 +4,7 @@
 //! panic hook or a signal handler calls [`Scope::current`] to distinguish such a crash from a bug
 //! elsewhere.
 //!
-//! The scope is set by a wrapper around the engine, which has to forward every method of the engine
-//! trait.
+//! A wrapper around the engine sets the scope.
 
 use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};
@@ -13,7 +12,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
+use engine_api::{
+    Abilities, About, Batch, Checksums, Durability, Engine, EngineError, EngineExt, Files, InPlace,
+    Pace, Reclaimed, Reclaiming, Shrink, Space, Table, View,
+};
 
 /// Which code a thread is running.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -77,96 +79,82 @@ impl<T> Drop for Scoped<T> {
     }
 }
 
-#[deny(clippy::missing_trait_methods)]
-impl Engine for Scoped<Arc<dyn Engine>> {
-    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
-        Ok(Box::new(Scoped(Some(self.call(|engine| engine.view())?))))
-    }
+type ScopedEngine = Scoped<Arc<dyn Engine>>;
 
-    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
-        self.call(|engine| engine.scrub(&mut |bytes| Scope::Outside.run(|| pace(bytes))))
-    }
-
-    fn scrub_files(
-        &self,
-        pace: &mut dyn FnMut(u64) -> ControlFlow<()>,
-    ) -> Result<ControlFlow<()>, EngineError> {
-        self.call(|engine| engine.scrub_files(&mut |bytes| Scope::Outside.run(|| pace(bytes))))
-    }
-
+impl Engine for ScopedEngine {
     fn about(&self) -> &'static About {
         self.call(|engine| engine.about())
     }
 
-    fn name(&self) -> &'static str {
-        self.call(|engine| engine.name())
-    }
-
-    fn others_read(&self) -> bool {
-        self.call(|engine| engine.others_read())
-    }
-
-    fn row_files(&self) -> Vec<PathBuf> {
-        self.call(|engine| engine.row_files())
+    fn view(&self) -> Result<Box<dyn View + '_>, EngineError> {
+        Ok(Box::new(Scoped(Some(self.call(|engine| engine.view())?))))
     }
 
     fn commit(&self, batch: &Batch, durability: Durability) -> Result<(), EngineError> {
         self.call(|engine| engine.commit(batch, durability))
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.call(|engine| engine.size())
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.call(|engine| engine.size_in_use())
-    }
-
-    fn size_after_reclaim(&self) -> Result<u64, EngineError> {
-        self.call(|engine| engine.size_after_reclaim())
-    }
-
-    fn reclaim_room(&self) -> Option<u64> {
-        self.call(|engine| engine.reclaim_room())
-    }
-
-    fn reuses_free_space(&self) -> bool {
-        self.call(|engine| engine.reuses_free_space())
-    }
-
-    fn value_file(&self) -> Option<engine_api::ValueFile> {
-        self.call(|engine| engine.value_file())
-    }
-
-    fn compression(&self) -> Option<engine_api::Compression> {
-        self.call(|engine| engine.compression())
+    fn space(&self) -> Result<Space, EngineError> {
+        self.call(|engine| engine.space())
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.call(|engine| engine.reclaim())
     }
 
-    fn reclaim_alone(&self) -> Result<Reclaimed, EngineError> {
-        self.call(|engine| engine.reclaim_alone())
+    /// Names every field, because a new ability has to run in the scope too.
+    fn abilities(&self) -> Abilities<'_> {
+        let inner = self.call(|engine| engine.abilities());
+        Abilities {
+            others_read: inner.others_read,
+            files: inner.files.and(Some(self)),
+            reclaiming: inner.reclaiming.and(Some(self)),
+            shrink: inner.shrink.and(Some(self)),
+            checksums: inner.checksums.and(Some(self)),
+        }
+    }
+}
+
+impl Files for ScopedEngine {
+    fn row_paths(&self) -> Vec<PathBuf> {
+        self.call(|engine| engine.row_files())
     }
 
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        self.call(|engine| engine.in_place())
+    fn verify(&self, pace: Pace<'_>) -> Result<ControlFlow<()>, EngineError> {
+        self.call(|engine| engine.scrub_files(&mut |bytes| Scope::Outside.run(|| pace(bytes))))
     }
+}
 
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.call(|engine| engine.shrink(is_alone))
-    }
-
-    fn cancel_reclaim(&self) {
+impl Reclaiming for ScopedEngine {
+    fn cancel(&self) {
         self.call(|engine| engine.cancel_reclaim());
     }
 
-    fn has_checksums(&self) -> bool {
+    fn run_alone(&self) -> Result<Reclaimed, EngineError> {
+        self.call(|engine| engine.reclaim_alone())
+    }
+
+    fn room(&self) -> Option<u64> {
+        self.call(|engine| engine.reclaim_room())
+    }
+}
+
+impl Shrink for ScopedEngine {
+    fn estimate(&self) -> InPlace {
+        self.call(|engine| engine.in_place()).unwrap_or_default()
+    }
+
+    fn run(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
+        self.call(|engine| engine.shrink(is_alone))
+    }
+}
+
+impl Checksums for ScopedEngine {
+    fn are_complete(&self) -> bool {
         self.call(|engine| engine.has_checksums())
     }
 
-    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+    fn extend(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
         self.call(|engine| engine.add_checksums(bytes))
     }
 }

@@ -4,9 +4,8 @@ use std::path::PathBuf;
 
 use clap::{Args, Parser, Subcommand};
 
-use super::engines::{EnginesArgs, worker};
+use super::engines::EnginesArgs;
 use super::options::Command;
-use super::servers::ServerArgs;
 
 /// Benchmarks an etcd v3 API server, compares two servers, or compares storage engines.
 ///
@@ -20,27 +19,21 @@ pub struct Cli {
     pub program: Program,
 }
 
-/// The subject of a run: a workload on a running server, or several workloads over several engines
-/// or servers.
+/// The subject of a run: a workload on a running server, or the storage engines.
 #[derive(Subcommand, Debug, Clone)]
 pub enum Program {
     #[command(flatten)]
     One(Command),
-    /// Compare the storage engines on this machine
+    /// Compare real members with each storage engine on this disk, and recommend one
     Engines(EnginesArgs),
-    /// Compare Quorate on each storage engine, and optionally other servers
-    Server(ServerArgs),
-    /// Combine and show JSON reports from 'bench engines' and 'bench server'
+    /// Combine and show JSON reports from 'bench engines'
     Report(ReportArgs),
-    /// Run the worker process for one engine (used internally by 'bench engines')
-    #[command(name = worker::WORD, hide = true)]
-    Worker,
 }
 
 /// Which reports, and how they are shown.
 #[derive(Args, Debug, Clone)]
 pub struct ReportArgs {
-    /// Reports written by 'bench engines' or 'bench server' with --json
+    /// Reports written by 'bench engines' with --json
     #[arg(required = true)]
     pub files: Vec<PathBuf>,
     /// Write all reports as a single HTML page

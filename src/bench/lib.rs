@@ -6,8 +6,7 @@
 //! | `session` | holds the threads and connections to a server, and runs slices of a load on them |
 //! | `workload`, `rate_limit` | decide which requests a client sends, and when |
 //! | `tally`, `outcome` | collect the measurements, and print the results |
-//! | `engines`, `servers` | compare storage engines, in isolation or inside a full server |
-//! | `report` | builds the report for both `engines` and `servers` |
+//! | `engines`, `report` | compare members with different storage engines, and recommend one |
 //!
 //! The client (`quorate-client`, `wire`) has to be cheap, because it shares the machine with the
 //! server. Each report includes the client's CPU time.
@@ -18,15 +17,12 @@
 mod access;
 mod cli;
 mod engines;
-mod interrupt;
 mod machine;
-mod memory;
 mod options;
 mod outcome;
 mod process;
 mod rate_limit;
 mod report;
-mod servers;
 mod session;
 mod slim;
 mod steal;
@@ -46,14 +42,13 @@ use clap::CommandFactory;
 use indicatif::{ProgressBar, ProgressStyle};
 
 use cli::{Cli, Program, ReportArgs};
-use engines::EnginesError;
+use engines::{EnginesArgs, EnginesError};
 use options::{Command, CommonOptions, OptionsError, Plan};
 use outcome::{Outcome, Ratio, Report, ServerTotals, table};
 use process::ProcessError;
 use quorate_client::{CallError, ConnectError, Endpoint, TlsError};
 use report::json::{self, ReadError};
-use report::{html, model, table as text_table};
-use servers::ServerError;
+use report::{html, table as text_table};
 use session::{Budget, Session};
 use workload::{Load, Work};
 
@@ -89,23 +84,18 @@ enum BenchError {
     #[error(transparent)]
     Engines(#[from] EnginesError),
     #[error(transparent)]
-    Server(#[from] ServerError),
-    #[error(transparent)]
     Read(#[from] ReadError),
     #[error("cannot write {}: {source}", path.display())]
     File { path: PathBuf, source: io::Error },
-    #[error("{0} of the runs failed")]
+    #[error("{0} of the servers failed")]
     Failed(usize),
 }
 
 impl BenchError {
     fn exit_code(&self) -> u8 {
         match self {
-            BenchError::Options(_) => 2,
-            BenchError::Engines(EnginesError::Interrupted)
-            | BenchError::Server(ServerError::Engines(EnginesError::Interrupted)) => 130,
-            BenchError::Engines(error) if error.is_usage() => 2,
-            BenchError::Server(error) if error.is_usage() => 2,
+            BenchError::Options(_) | BenchError::Engines(EnginesError::Usage(_)) => 2,
+            BenchError::Engines(EnginesError::Interrupted) => 130,
             _ => 1,
         }
     }
@@ -139,14 +129,8 @@ pub fn run_to(
     };
     let done = match &cli.program {
         Program::One(command) => bench(command, out),
-        Program::Engines(args) => compare(&args.output, out, err, |program, say| {
-            Ok(engines::measure(args, program, say)?)
-        }),
-        Program::Server(args) => compare(&args.output, out, err, |program, say| {
-            Ok(servers::measure(args, program, say)?)
-        }),
+        Program::Engines(args) => compare(args, out, err),
         Program::Report(args) => again(args, out),
-        Program::Worker => return engines::worker::main(),
     };
     match done {
         Ok(()) => 0,
@@ -158,39 +142,25 @@ pub fn run_to(
     }
 }
 
-type OnMeasure<'a> = &'a mut dyn FnMut(&str);
-
-/// Calls `measure` with this executable for its child processes, and writes the report to all
-/// requested outputs. The report includes failed runs.
-fn compare(
-    output: &engines::Output,
-    out: &mut dyn Write,
-    err: &mut dyn Write,
-    measure: impl FnOnce(&Path, OnMeasure<'_>) -> Result<model::Report, BenchError>,
-) -> Result<(), BenchError> {
-    let program = std::env::current_exe()
-        .map_err(|source| EnginesError::System { what: "find the program itself", source })?;
-    let mut say = |line: &str| {
-        // The run continues even if this line cannot be written.
-        let _unwritable = writeln!(err, "{line}");
-    };
-    let report = measure(&program, &mut say)?;
-    let reports = std::slice::from_ref(&report);
-    match &output.json {
-        Some(path) if path.as_os_str() == "-" => json::write(&report, out)?,
-        Some(path) => {
-            let mut text = Vec::new();
-            json::write(&report, &mut text)?;
-            write_file(path, &text)?;
-            out.write_all(text_table::text(&report).as_bytes())?;
-        }
-        None => out.write_all(text_table::text(&report).as_bytes())?,
+/// Compares the engines, and writes the report to all requested outputs, also if some have failed.
+fn compare(args: &EnginesArgs, out: &mut dyn Write, err: &mut dyn Write) -> Result<(), BenchError> {
+    // The run continues even if this line cannot be written.
+    let report = engines::measure(args, &mut |line| drop(writeln!(err, "{line}")))?;
+    // The table comes first, so that a file that cannot be written does not cost the result.
+    match args.json.as_deref() {
+        Some(path) if path == "-" => json::write(&report, out)?,
+        _ => out.write_all(text_table::text(&report).as_bytes())?,
     }
     out.flush()?;
-    if let Some(path) = &output.html {
-        write_file(path, html::page(reports).as_bytes())?;
+    if let Some(path) = args.json.as_deref().filter(|path| *path != "-") {
+        let mut text = Vec::new();
+        json::write(&report, &mut text)?;
+        write_file(path, &text)?;
     }
-    match report.failures().len() {
+    if let Some(path) = &args.html {
+        write_file(path, html::page(std::slice::from_ref(&report)).as_bytes())?;
+    }
+    match text_table::failures(&report).count() {
         0 => Ok(()),
         failed => Err(BenchError::Failed(failed)),
     }
@@ -200,9 +170,7 @@ fn compare(
 fn again(args: &ReportArgs, out: &mut dyn Write) -> Result<(), BenchError> {
     let reports =
         args.files.iter().map(|path| json::read(path)).collect::<Result<Vec<_>, ReadError>>()?;
-    for report in &reports {
-        out.write_all(text_table::text(report).as_bytes())?;
-    }
+    out.write_all(Vec::from_iter(reports.iter().map(text_table::text)).join("\n\n").as_bytes())?;
     out.flush()?;
     match &args.html {
         Some(path) => write_file(path, html::page(&reports).as_bytes()),

@@ -488,6 +488,7 @@ mod tests {
         column.add(&slice, &Work::Put { logins: false });
         let writes = |bytes| Some(Writes { bytes, cancelled_bytes: 0 });
         let after = Usage {
+            anonymous_bytes: 0,
             cpu: Duration::from_millis(5),
             switches: 250,
             writes: writes(4000),

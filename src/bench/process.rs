@@ -4,7 +4,7 @@ use std::time::Duration;
 use std::{fs, io};
 
 use nix::sys::resource::{UsageWho, getrusage};
-use nix::time::{ClockId, clock_getcpuclockid, clock_gettime};
+use nix::time::{clock_getcpuclockid, clock_gettime};
 use nix::unistd::Pid;
 
 /// Why a process cannot be read.
@@ -27,6 +27,8 @@ pub struct Usage {
     pub writes: Option<Writes>,
     /// Resident set now.
     pub rss_bytes: u64,
+    /// The part of the resident set that is not backed by a file.
+    pub anonymous_bytes: u64,
     /// Largest resident set so far.
     pub rss_max_bytes: u64,
 }
@@ -55,12 +57,13 @@ pub fn usage(pids: &[u32]) -> Result<Usage, ProcessError> {
             number(&status, name).ok_or_else(|| ProcessError::Format { path: path.clone(), what })
         };
         sum.rss_bytes += field("VmRSS:", "VmRSS")? * 1024;
+        sum.anonymous_bytes += field("RssAnon:", "RssAnon")? * 1024;
         sum.rss_max_bytes += field("VmHWM:", "VmHWM")? * 1024;
         let clock = clock_getcpuclockid(Pid::from_raw(pid.cast_signed())).and_then(clock_gettime);
         let gone = |error: nix::Error| ProcessError::Read { path, source: error.into() };
         sum.cpu += Duration::from(clock.map_err(gone)?);
         sum.switches += switches(*pid)?;
-        sum.writes = sum.writes.zip(writes(&pid.to_string())).map(|(sum, own)| Writes {
+        sum.writes = sum.writes.zip(writes(*pid)).map(|(sum, own)| Writes {
             bytes: sum.bytes + own.bytes,
             cancelled_bytes: sum.cancelled_bytes + own.cancelled_bytes,
         });
@@ -84,9 +87,8 @@ fn switches(pid: u32) -> Result<u64, ProcessError> {
     Ok(sum)
 }
 
-/// Reads the write counters of `process`, which is a PID or `self`.
-fn writes(process: &str) -> Option<Writes> {
-    let io = fs::read_to_string(format!("/proc/{process}/io")).ok()?;
+fn writes(pid: u32) -> Option<Writes> {
+    let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
     Some(Writes {
         bytes: number(&io, "write_bytes:")?,
         cancelled_bytes: number(&io, "cancelled_write_bytes:")?,
@@ -103,44 +105,6 @@ pub fn own_cpu() -> Duration {
             Duration::from_secs(time.tv_sec() as u64) + Duration::from_micros(time.tv_usec() as u64)
         })
         .sum()
-}
-
-/// User and system time of the calling thread.
-pub fn thread_cpu() -> Duration {
-    clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("every thread has this clock").into()
-}
-
-/// Bytes that this process has caused to be written to a disk. `None` if the system does not count
-/// them.
-pub fn own_disk_writes() -> Option<u64> {
-    writes("self").map(|writes| writes.bytes)
-}
-
-/// The memory of a process.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Memory {
-    pub rss_bytes: u64,
-    /// The proportional set size, which counts shared memory pro rata. 0 if it is unavailable.
-    pub pss_bytes: u64,
-    /// The part of the resident set that is not backed by a file.
-    pub anonymous_bytes: u64,
-}
-
-/// Returns the memory usage of a process.
-///
-/// # Errors
-/// If the process does not exist, or the system has no /proc.
-pub fn memory(pid: u32) -> Result<Memory, ProcessError> {
-    let path = format!("/proc/{pid}/status");
-    let status = read(&path)?;
-    let field = |name, what| {
-        number(&status, name).ok_or_else(|| ProcessError::Format { path: path.clone(), what })
-    };
-    let (rss, anonymous) = (field("VmRSS:", "VmRSS")?, field("RssAnon:", "RssAnon")?);
-    // Reading this file may be forbidden even if the status is readable.
-    let rollup = read(&format!("/proc/{pid}/smaps_rollup")).ok();
-    let pss = rollup.and_then(|text| number(&text, "Pss:")).unwrap_or(0);
-    Ok(Memory { rss_bytes: rss * 1024, pss_bytes: pss * 1024, anonymous_bytes: anonymous * 1024 })
 }
 
 fn read(path: &str) -> Result<String, ProcessError> {
@@ -176,15 +140,10 @@ mod tests {
         let one = usage(&[std::process::id()]).unwrap();
         assert!(one.rss_bytes > 0 && one.rss_max_bytes >= one.rss_bytes, "{one:?}");
         assert!(one.switches > 0, "{one:?}");
-        assert_eq!(one.writes.is_some(), own_disk_writes().is_some());
         assert!(one.cpu > Duration::ZERO, "{one:?}");
         assert!(one.cpu <= own_cpu() + Duration::from_millis(1), "{one:?}");
         assert!(own_cpu() > Duration::ZERO);
-        assert!(
-            thread_cpu() > Duration::ZERO && thread_cpu() <= own_cpu() + Duration::from_millis(1)
-        );
-        let held = memory(std::process::id()).unwrap();
-        assert!(held.anonymous_bytes > 0 && held.anonymous_bytes <= held.rss_bytes, "{held:?}");
+        assert!((1..=one.rss_bytes).contains(&one.anonymous_bytes), "{one:?}");
         // PIDs are at most 2^22.
         let error = usage(&[u32::MAX]).unwrap_err().to_string();
         assert!(error.starts_with("cannot read /proc/4294967295/stat"), "{error}");

@@ -230,11 +230,6 @@ impl Load {
         self.pool.slice(at..at + self.value_size)
     }
 
-    /// All values that the load can write.
-    pub fn values(&self) -> impl Iterator<Item = &[u8]> {
-        (0..POOL_EXTRA).map(|at| &self.pool[at..at + self.value_size])
-    }
-
     /// Returns the send time in a watched value, or `None` if another run or program wrote the
     /// value.
     pub fn stamp(&self, value: &[u8]) -> Option<Instant> {

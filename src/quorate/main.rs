@@ -5,10 +5,7 @@
 #[cfg(target_env = "musl")]
 mod error_texts;
 
-use std::ffi::OsString;
 use std::process::ExitCode;
-
-use quorate::{cli, daemon};
 
 // A heap profile needs an allocator that can be preloaded: see scripts/heap-profile.
 #[cfg(not(system_allocator))]
@@ -17,10 +14,5 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     // SAFETY: nothing has run yet.
-    unsafe { daemon::enable_reexec() };
-    let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(code) = cli::run_ctl(&args) {
-        return code;
-    }
-    cli::run_raw(&args, daemon::run)
+    unsafe { quorate::main() }
 }

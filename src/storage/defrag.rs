@@ -2,7 +2,7 @@
 
 use std::io::ErrorKind::FileTooLarge;
 
-use engine_api::{Compression, Engine, EngineError};
+use engine_api::{Compression, Engine, EngineError, EngineExt, Space};
 use quorate_core::space::copy_size::Defrag;
 
 /// The error after a shrink that does not [erase](engine_api::InPlace::erases).
@@ -15,16 +15,16 @@ pub fn lacks_room(error: &EngineError) -> bool {
         || matches!(error, EngineError::Io { source, .. } if source.kind() == FileTooLarge)
 }
 
-/// `size` is the last known [`Engine::size`].
+/// `size` is the last known [`Space::size`].
 ///
 /// # Errors
 /// If the engine cannot tell its sizes.
 pub fn estimate(engine: &dyn Engine, size: u64) -> Result<Defrag, EngineError> {
-    let used = engine.size_after_reclaim()?;
+    let Space { after_reclaim: used, compression, .. } = engine.space()?;
     let free_bytes = size.saturating_sub(used);
     let by_tables = engine.reclaim_room().map(|_| free_bytes);
     Ok(Defrag {
-        copy_bytes: used + engine.compression().map_or(0, Compression::extra_reclaim_bytes),
+        copy_bytes: used + compression.map_or(0, Compression::extra_reclaim_bytes),
         free_bytes,
         in_steps: engine.in_place().map(|it| it.free_bytes.min(free_bytes)).or(by_tables),
     })

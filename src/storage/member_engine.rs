@@ -101,7 +101,8 @@ impl MemberEngine {
         let options = self.options(is_new).clone();
         let engine = self.engine.open(dir, &if is_alone { options.alone() } else { options })?;
         if let Some(mark) = self.mark.as_ref().filter(|mark| mark.home == dir)
-            && let Err(error) = mark.set(engine.compression().is_some_and(|now| now.is_on))
+            && let Ok(space) = engine.space()
+            && let Err(error) = mark.set(space.compression.is_some_and(|now| now.is_on))
         {
             // Either form holds the same rows, so this is no reason not to start.
             tracing::warn!(
@@ -133,7 +134,7 @@ mod tests {
             let (engine, mut batch) = (member.open(dir, is_alone).ok()?, Batch::default());
             batch.put(Table::Meta, "term", "1");
             engine.commit(&batch, Durability::Durable).unwrap();
-            Some(engine.compression().is_some())
+            Some(engine.space().unwrap().compression.is_some())
         };
         let (before, aside) = (is_on(&home, false), beside(&home, ".installing"));
         let expected = member.compresses_new();

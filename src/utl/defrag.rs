@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use engine_api::{Reclaim, Reclaimed};
+use engine_api::{EngineExt, Reclaim, Reclaimed};
 use engine_shared::free_space::FileSystem;
 use quorate_flags::number::size;
 
@@ -46,7 +46,7 @@ fn reclaim(dir: &Path, job: &Job<'_>) -> Result<String, UtlError> {
     let copy = || {
         let room = disk().filter(|disk| disk.size_bytes > 0).map(|disk| disk.free_bytes);
         let can_shrink = engine.in_place().is_some();
-        if can_shrink && !defrag::estimate(engine, engine.size()?)?.copy_fits(room) {
+        if can_shrink && !defrag::estimate(engine, engine.space()?.size)?.copy_fits(room) {
             return Ok(None);
         }
         match engine.reclaim_alone() {

@@ -104,7 +104,7 @@ pub fn command() -> clap::Command {
 
 /// The commands and their flags, with the values that completion offers.
 pub fn completed_command() -> clap::Command {
-    let engines: Vec<&str> = engine_built_in::ALL.iter().map(|engine| engine.name()).collect();
+    let engines: Vec<&str> = engine_built_in::all().iter().map(|engine| engine.name()).collect();
     let choices =
         [("write-out", &["fields", "json", "simple", "table"][..]), ("engine", &engines[..])];
     quorate_ctl::with_choices(command(), &choices)

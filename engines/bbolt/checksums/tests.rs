@@ -3,7 +3,7 @@ use std::ops::{Bound, ControlFlow};
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine_api::{Batch, Durability, Engine, EngineError, Table};
+use engine_api::{Batch, Durability, Engine, EngineError, EngineExt, Table};
 use engine_conformance::{Rng, check_numbered, numbered};
 use tempfile::{TempDir, tempdir};
 
@@ -228,7 +228,7 @@ fn a_scrub_reads_all_pages_in_use_and_lets_commits_and_reclaims_go_on() {
             engine.commit(&batch, durability).unwrap();
         };
         (0..50).for_each(|_| change(Durability::Durable));
-        assert_eq!(scrub(&engine).unwrap() + 2 * PAGE_BYTES as u64, engine.size_in_use().unwrap());
+        assert_eq!(scrub(&engine).unwrap() + 2 * PAGE_BYTES as u64, engine.space().unwrap().in_use);
         let mut slices = 0;
         while slices < 60 {
             let scrubbed = engine.scrub(&mut |_| {

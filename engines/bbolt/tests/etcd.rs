@@ -10,7 +10,7 @@ use std::path::Path;
 use std::process::{Command, Output};
 
 use crc32c::crc32c_append;
-use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
+use engine_api::{Batch, Durability, Engine, EngineError, EngineExt, Options, Table};
 use engine_bbolt::{ABOUT, Bbolt};
 use launcher::{Process, ports::free_address, sole_member_flags};
 use parking_lot::Mutex;

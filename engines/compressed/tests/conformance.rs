@@ -4,6 +4,7 @@
 use std::ops::Bound;
 
 use super::*;
+use engine_api::{Abilities, Space};
 
 const PREFIX_BYTES: usize = 576;
 
@@ -38,32 +39,16 @@ impl Engine for Prefixed<Compressed> {
         self.0.commit(&batch, durability)
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.0.size()
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.0.size_in_use()
-    }
-
-    fn compression(&self) -> Option<Compression> {
-        self.0.compression()
+    fn space(&self) -> Result<Space, EngineError> {
+        self.0.space()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.0.reclaim()
     }
 
-    fn in_place(&self) -> Option<engine_api::InPlace> {
-        self.0.in_place()
-    }
-
-    fn shrink(&self, is_alone: bool) -> Result<Reclaimed, EngineError> {
-        self.0.shrink(is_alone)
-    }
-
-    fn cancel_reclaim(&self) {
-        self.0.cancel_reclaim();
+    fn abilities(&self) -> Abilities<'_> {
+        self.0.abilities()
     }
 }
 

@@ -11,8 +11,10 @@ use std::ops::Bound::Unbounded;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use engine_api::Options;
+use engine_api::{EngineExt, Options};
 use engine_checked::COMPRESSION_KEY;
+use std::ops::ControlFlow;
+
 use engine_conformance::{Model, Rng};
 use engine_shared::reclaim::BETWEEN_SLICES;
 
@@ -135,9 +137,9 @@ fn a_rewrite_does_not_raise_the_bytes_that_the_quota_counts() {
     put_objects(&over_lmdb(dir.path(), OFF), 1, 0..3000);
     for settings in [ON, OFF] {
         let engine = Arc::new(over_lmdb(dir.path(), settings));
-        let (before, most) = (engine.size_in_use().unwrap(), Rc::new(Cell::new(0)));
+        let (before, most) = (engine.space().unwrap().in_use, Rc::new(Cell::new(0)));
         let (watched, seen) = (engine.clone(), most.clone());
-        let watch = move || seen.set(seen.get().max(watched.size_in_use().unwrap()));
+        let watch = move || seen.set(seen.get().max(watched.space().unwrap().in_use));
         BETWEEN_SLICES.set(Some(Box::new(watch)));
         engine.reclaim().unwrap();
         BETWEEN_SLICES.set(None);
@@ -159,15 +161,15 @@ fn the_setting_lasts_and_a_reclaim_rewrites_in_both_directions() {
     let inner = Arc::new(Model::default());
     put_objects(&over(&inner, KEEP), 1, 0..400);
     let plain = rows(&*inner, Table::Key);
-    let (size, in_use) = (inner.size().unwrap(), over(&inner, KEEP).size_in_use().unwrap());
+    let (size, in_use) = (inner.space().unwrap().size, over(&inner, KEEP).space().unwrap().in_use);
     assert_eq!((root_version(&*inner), over(&inner, KEEP).compression()), (1, None));
 
     over(&inner, ON).reclaim().unwrap();
     let engine = over(&inner, KEEP);
     assert!(engine.compression().is_some_and(|now| now.is_on && now.dictionaries == 1));
     assert!(rows(&engine, Table::Key) == plain && rows(&engine, Table::Meta).is_empty());
-    assert!(inner.size().unwrap() < size / 4 && root_version(&*inner) == 2);
-    assert!((in_use..in_use + in_use / 8).contains(&engine.size_in_use().unwrap()));
+    assert!(inner.space().unwrap().size < size / 4 && root_version(&*inner) == 2);
+    assert!((in_use..in_use + in_use / 8).contains(&engine.space().unwrap().in_use));
 
     put_objects(&over(&inner, OFF), 1, 0..20);
     let engine = over(&inner, KEEP);

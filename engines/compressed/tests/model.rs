@@ -7,6 +7,7 @@
 use std::cell::RefCell;
 use std::rc::Rc;
 
+use engine_api::{Abilities, Space};
 use engine_shared::reclaim::BETWEEN_SLICES;
 
 use super::*;
@@ -47,16 +48,16 @@ impl Engine for Recorded {
         self.rows.commit(batch, durability)
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.rows.size()
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.rows.size_in_use()
+    fn space(&self) -> Result<Space, EngineError> {
+        self.rows.space()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rows.reclaim()
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        self.rows.abilities()
     }
 }
 

@@ -42,6 +42,28 @@ pub fn buffered_survives_an_orderly_drop<E: Engine>(open: impl Fn(&Path) -> E) {
     }
 }
 
+/// A member does this when it installs a snapshot.
+pub fn a_moved_engine_keeps_to_its_own_files<E: Engine>(open: impl Fn(&Path) -> E) {
+    let parent = temp_dir();
+    let dir = parent.path().join("engine");
+    let filled = |value: &'static str| {
+        fs::create_dir(&dir).unwrap();
+        let engine = open(&dir);
+        commit(&engine, Durability::Durable, |batch| batch.put(Table::Key, "k", value));
+        engine
+    };
+    let old = filled("old");
+    fs::rename(&dir, parent.path().join("replaced")).unwrap();
+    let new = filled("new");
+    for view in Vec::from_iter((0..8).map(|_| old.view().unwrap())) {
+        assert_eq!(view.get(Table::Key, b"k").unwrap().unwrap(), "old");
+    }
+    drop(old);
+    commit(&new, Durability::Durable, |batch| batch.put(Table::Key, "later", ""));
+    drop(new);
+    assert_eq!(all_rows(&*open(&dir).view().unwrap(), Table::Key).len(), 2);
+}
+
 /// Checks the file modes described below. Only Quorate's engines guarantee these modes, so this
 /// case is not part of [`suite!`](crate::suite), which other projects run on their own engines.
 ///
@@ -53,7 +75,7 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = parent.path().join("engine");
     let engine = open(&dir);
     commit(&engine, Durability::Durable, |batch| batch.put(Table::Key, "k", "v"));
-    let others_read = engine.others_read();
+    let others_read = engine.abilities().others_read;
     let shared = |entries: Vec<(PathBuf, u32)>| -> Vec<(PathBuf, u32)> {
         entries.into_iter().filter(|(_, mode)| mode & 0o077 != 0).collect()
     };
@@ -71,7 +93,7 @@ pub fn only_the_owner_may_use_the_files<E: Engine>(open: impl Fn(&Path) -> E) {
 }
 
 /// This case is not part of [`suite!`](crate::suite), because an engine need not implement
-/// [`row_files`](Engine::row_files).
+/// [`row_files`](EngineExt::row_files).
 ///
 /// Checks that the row files contain both small and large values, even after a reclaim has replaced
 /// the files, and that none is a lock file.

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use engine_api::{
-    Batch, Durability, Engine, EngineError, Op, Reclaim, Table, View, is_empty_range,
+    Batch, Durability, Engine, EngineError, EngineExt, Op, Reclaim, Table, View, is_empty_range,
 };
 use tempfile::TempDir;
 

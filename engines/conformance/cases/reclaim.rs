@@ -23,14 +23,15 @@ fn fill(engine: &impl Engine) -> u64 {
 
 /// What the live data takes in the engine's files.
 fn stored_bytes(engine: &impl Engine) -> u64 {
-    engine.size_in_use().unwrap() - engine.compression().map_or(0, |now| now.saved_bytes)
+    engine.space().unwrap().in_use
+        - engine.space().unwrap().compression.map_or(0, |now| now.saved_bytes)
 }
 
 pub fn sizes_follow_the_content<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
     let check = || {
-        let (in_use, size) = (stored_bytes(&engine), engine.size().unwrap());
+        let (in_use, size) = (stored_bytes(&engine), engine.space().unwrap().size);
         assert!(in_use <= size, "{in_use} bytes in use of {size}");
         in_use
     };
@@ -67,9 +68,9 @@ pub fn reclaim_gives_space_back<E: Engine>(open: impl Fn(&Path) -> E) {
     let dir = temp_dir();
     let engine = open(dir.path());
     fill(&engine);
-    let full = engine.size().unwrap();
+    let full = engine.space().unwrap().size;
     let kept = fill_and_thin(&engine);
-    let before = engine.size().unwrap();
+    let before = engine.space().unwrap().size;
     let reclaimed = engine.reclaim().unwrap();
     // An engine that merges tables in the background temporarily takes up to twice the space.
     assert!(
@@ -78,10 +79,10 @@ pub fn reclaim_gives_space_back<E: Engine>(open: impl Fn(&Path) -> E) {
     );
     // A file system may account for its own blocks with a delay.
     let near = |a: u64, b: u64| a.abs_diff(b) <= a / 8;
-    let after = engine.size().unwrap();
+    let after = engine.space().unwrap().size;
     assert!(near(reclaimed.after, after), "{reclaimed:?} where size says {after}");
     assert!(reclaimed.after < full / 4, "{} bytes of {full} are left", reclaimed.after);
-    assert!(stored_bytes(&engine) <= engine.size().unwrap());
+    assert!(stored_bytes(&engine) <= engine.space().unwrap().size);
     let view = engine.view().unwrap();
     assert!(all_rows(&*view, Table::Key) == kept, "rows differ after reclaim");
     assert_eq!(view.get(Table::Meta, b"consistent_index").unwrap().unwrap(), "12345678");
@@ -127,7 +128,11 @@ pub fn reclaimed_state_survives_reopening<E: Engine>(open: impl Fn(&Path) -> E) 
         (kept, engine.reclaim().unwrap().after)
     };
     let engine = open(dir.path());
-    assert!(engine.size().unwrap() <= size * 2, "{} bytes after {size}", engine.size().unwrap());
+    assert!(
+        engine.space().unwrap().size <= size * 2,
+        "{} bytes after {size}",
+        engine.space().unwrap().size
+    );
     assert!(all_rows(&*engine.view().unwrap(), Table::Key) == kept, "rows differ");
     assert_eq!(get(&engine, Table::Lease, b"lease").unwrap(), "1");
 }

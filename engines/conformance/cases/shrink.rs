@@ -22,7 +22,7 @@ fn fill_and_halve(engine: &impl Engine, rng: &mut Rng, bytes: usize, length: fn(
     }
     // A copy compresses all values anew, and a shrink does not. Without this copy, their sizes
     // would depend on how many values were written while the first dictionary was being trained.
-    if engine.compression().is_some() {
+    if engine.space().unwrap().compression.is_some() {
         engine.reclaim().unwrap();
     }
     for first in (0..rows).step_by(1000) {
@@ -59,7 +59,8 @@ pub fn shrink_comes_close_to_a_copy<E: Engine>(open: impl Fn(&Path) -> E) {
             return;
         }
         fill_and_halve(&engine, &mut Rng::new(1), 8 << 20, length);
-        let (kept, full) = (all_rows(&*engine.view().unwrap(), Table::Key), engine.size().unwrap());
+        let (kept, full) =
+            (all_rows(&*engine.view().unwrap(), Table::Key), engine.space().unwrap().size);
         let promised = engine.in_place().unwrap().free_bytes;
         let online = engine.shrink(false).unwrap().after;
         assert!(
@@ -89,9 +90,9 @@ pub fn commits_go_on_during_a_shrink<E: Engine>(open: impl Fn(&Path) -> E) {
             buffered(&*model, |batch| batch.put(Table::Key, key, value));
             rows += 2;
         }
-        let (full, both) = (engine.size().unwrap(), (engine.clone(), model.clone()));
+        let (full, both) = (engine.space().unwrap().size, (engine.clone(), model.clone()));
         let write = move || {
-            let size = both.0.size().unwrap();
+            let size = both.0.space().unwrap().size;
             assert!(size < full + full / 5, "seed {seed}: it has grown from {full} to {size}");
             let mut batch = Batch::default();
             for _ in 0..rng.below(12) {
@@ -124,7 +125,7 @@ pub fn shrink_waits_for_a_view_and_can_be_cancelled<E: Engine>(open: impl Fn(&Pa
         return;
     }
     fill_and_halve(&engine, &mut Rng::new(1), 4 << 20, |_| 5000);
-    let (view, full) = (engine.view().unwrap(), engine.size().unwrap());
+    let (view, full) = (engine.view().unwrap(), engine.space().unwrap().size);
     let kept = all_rows(&*view, Table::Key);
     thread::scope(|scope| {
         let shrink = scope.spawn(|| engine.shrink(false));
@@ -137,7 +138,7 @@ pub fn shrink_waits_for_a_view_and_can_be_cancelled<E: Engine>(open: impl Fn(&Pa
         assert!(matches!(shrink.join().unwrap(), Err(EngineError::Cancelled)));
     });
     assert!(all_rows(&*view, Table::Key) == kept, "the view has changed");
-    assert!(engine.size().unwrap() < full + full / 8, "it has grown while it waited");
+    assert!(engine.space().unwrap().size < full + full / 8, "it has grown while it waited");
     drop(view);
     assert!(engine.shrink(false).unwrap().after < full * 3 / 4);
     assert!(all_rows(&*engine.view().unwrap(), Table::Key) == kept, "rows differ");
@@ -164,7 +165,7 @@ pub fn reclaim_erases_a_small_deleted_value<E: Engine>(open: impl Fn(&Path) -> E
     }
     let key = || revision_key(1, 0);
     commit(&engine, Durability::Durable, |batch| batch.put(Table::Key, key(), SECRET));
-    assert!(has_secret(dir.path()) || engine.compression().is_some());
+    assert!(has_secret(dir.path()) || engine.space().unwrap().compression.is_some());
     commit(&engine, Durability::Durable, |batch| batch.delete(Table::Key, key()));
     engine.reclaim().unwrap();
     assert!(!has_secret(dir.path()));

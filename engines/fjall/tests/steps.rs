@@ -4,6 +4,7 @@ use std::sync::atomic::AtomicU64;
 
 use super::*;
 use crate::space::{self, occupied};
+use engine_api::EngineExt;
 
 const MIB: u64 = 1 << 20;
 
@@ -186,7 +187,7 @@ fn a_full_disk_is_freed_in_steps() {
         if !has_journal {
             free_journal(&engine);
         }
-        let (live, free) = (engine.size_in_use().unwrap(), 30 * MIB / 32);
+        let (live, free) = (engine.space().unwrap().in_use, 30 * MIB / 32);
         assert!(engine.reclaim_room().unwrap() < live);
         assert!(live > free / 2);
         let reclaimed = reclaim_with(&engine, free).unwrap();
@@ -205,7 +206,7 @@ fn the_room_does_not_grow_with_the_store() {
     let mut history = History::new(2);
     history.fill_and_thin(&engine, 6000, 1);
     free_journal(&engine);
-    let live = engine.size_in_use().unwrap();
+    let live = engine.space().unwrap().in_use;
     assert!(engine.reclaim_room().unwrap() < live / 4);
     let reclaimed = reclaim_with(&engine, 3 * MIB).unwrap();
     assert!(reclaimed.before > live + live / 6, "{reclaimed:?} for {live}");

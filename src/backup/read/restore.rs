@@ -182,7 +182,7 @@ impl Backup {
         let mut past = self.past(history, moment, job)?;
         let done = past.replica.renew(bump, true)?;
         let engine = &past.replica.state.engine;
-        job.progress.step("writing", engine.engine.size_in_use().unwrap_or_default());
+        job.progress.step("writing", engine.engine.space().unwrap_or_default().in_use);
         let mut out = DigestWriter::new(BufWriter::with_capacity(1 << 20, Watched(&file, job)));
         let written = write_tables(&*engine.view()?, ExportTarget::Client, &mut out);
         job.check()?;

@@ -1,10 +1,9 @@
-//! Generates the values of the rows.
+//! Generates values.
 
 use std::fmt::Write as _;
 
 use bytes::BytesMut;
 use clap::ValueEnum;
-use serde::{Deserialize, Serialize};
 
 use crate::workload::random;
 
@@ -48,7 +47,7 @@ const WORDS: [&str; 32] = [
 ];
 
 /// What the values are like.
-#[derive(ValueEnum, Serialize, Deserialize, Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(ValueEnum, Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Values {
     /// Random bytes, which do not compress
     Random,
@@ -57,18 +56,11 @@ pub enum Values {
 }
 
 impl Values {
-    pub fn name(self) -> &'static str {
-        match self {
-            Values::Random => "random",
-            Values::Objects => "objects",
-        }
-    }
-
-    /// Describes the values in the notes of a report.
+    /// Describes the values in a report.
     pub fn description(self) -> &'static str {
         match self {
-            Values::Random => "random bytes (they do not compress)",
-            Values::Objects => "generated text (it compresses like Kubernetes' objects)",
+            Values::Random => "random values",
+            Values::Objects => "values that compress like Kubernetes' objects",
         }
     }
 
@@ -79,7 +71,7 @@ impl Values {
             buffer.resize(length, 0);
             return own.fill(buffer);
         }
-        // These streams are apart from those of the rows, and of the permutation.
+        // These streams are apart from those of the values.
         let application = own.u64(..APPLICATIONS);
         let mut shared = random(seed, (1 << 62) + application);
         let mut kind = random(seed, (1 << 63) + application % KINDS);
@@ -117,8 +109,9 @@ mod tests {
             batch.put(Table::Key, n.to_be_bytes().to_vec(), value);
         }
         engine.commit(&batch, Durability::Buffered).unwrap();
-        let live = engine.size_in_use().unwrap();
-        let ratio = live as f64 / (live - engine.compression().unwrap().saved_bytes) as f64;
+        let live = engine.space().unwrap().in_use;
+        let ratio =
+            live as f64 / (live - engine.space().unwrap().compression.unwrap().saved_bytes) as f64;
         assert!((3.0..7.0).contains(&ratio), "{ratio}");
     }
 }

@@ -1,8 +1,7 @@
-//! The results of `bench engines` and `bench server`: one data model, rendered as a text table,
-//! JSON or HTML.
+//! The result of `bench engines`: one data model and its verdict, as a text table, JSON or HTML.
 
-pub mod chart;
 pub mod html;
 pub mod json;
 pub mod model;
 pub mod table;
+pub mod verdict;

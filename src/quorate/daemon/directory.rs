@@ -77,9 +77,8 @@ pub(super) fn has_engine(data_dir: &Path) -> bool {
 /// Returns the engine whose files an interrupted repair has moved aside.
 fn under_repair(data_dir: &Path) -> Option<&'static BuiltIn> {
     let kept = data_dir.join("member").join(DAMAGED);
-    engine_built_in::ALL
-        .iter()
-        .copied()
+    engine_built_in::all()
+        .into_iter()
         .find(|engine| engine.home_in(&kept).is_some_and(|home| home.path().exists()))
 }
 

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use engine_api::{Engine, EngineError, Reclaim};
+use engine_api::{Engine, EngineError, EngineExt, Reclaim};
 use quorate_config::{Config, Gate, Url};
 use quorate_core::cluster::membership::server_version;
 use quorate_core::raft::Node;
@@ -208,12 +208,12 @@ fn defragment(config: &Config, engine: &dyn Engine) -> Result<(), StartError> {
     }
     if engine.about().reclaim == Reclaim::Never {
         tracing::warn!(
-            engine = engine.name(),
+            engine = engine.about().name,
             "not defragmented before serving: the engine cannot give space back"
         );
         return Ok(());
     }
-    let (size, in_use) = (engine.size()?, engine.size_after_reclaim()?);
+    let engine_api::Space { size, after_reclaim: in_use, .. } = engine.space()?;
     if size.saturating_sub(in_use) < threshold {
         tracing::info!(
             "current-db-size-bytes" = size,
@@ -320,9 +320,9 @@ mod tests {
         let taken = dir.path().join("db.tmp.reclaim");
         std::fs::create_dir(&taken).expect("made");
         defragment(&config, &*engine).expect("the member starts");
-        assert!(engine.size().expect("known") > 4 << 20);
+        assert!(engine.space().expect("known").size > 4 << 20);
         std::fs::remove_dir(&taken).expect("removed");
         defragment(&config, &*engine).expect("the member starts");
-        assert!(engine.size().expect("known") < 1 << 20);
+        assert!(engine.space().expect("known").size < 1 << 20);
     }
 }

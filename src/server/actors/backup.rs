@@ -256,7 +256,10 @@ impl Source for MemberSource {
         About {
             members: urls.join(","),
             has_peers: now.members.members().count() > 1,
-            compresses: now.engine.compression().is_some_and(|it| it.is_on),
+            compresses: now
+                .engine
+                .space()
+                .is_ok_and(|it| it.compression.is_some_and(|it| it.is_on)),
         }
     }
 

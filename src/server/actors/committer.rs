@@ -19,7 +19,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::prelude::*;
-use engine_api::{Batch, Durability, Engine};
+use engine_api::{Batch, Durability, Engine, EngineExt};
 use failpoint::failpoint;
 use quorate_core::invariants::{CommitIndexes, check_commit};
 use quorate_core::space::disk_space::{Reserve, Shortfall, commit_bytes};

@@ -70,9 +70,9 @@ pub(super) fn free_pages(engine: &dyn Engine, physical: u64, space: Space) -> Fr
     if space.is_copy_on_write {
         return FreePages::default();
     }
-    let used = engine.reuses_free_space().then(|| engine.size_after_reclaim().ok()).flatten();
-    let bytes = used.map_or(0, |used| physical.saturating_sub(used));
-    FreePages { bytes, value_file: engine.value_file() }
+    let Ok(own) = engine.space() else { return FreePages::default() };
+    let bytes = if own.is_reused { physical.saturating_sub(own.after_reclaim) } else { 0 };
+    FreePages { bytes, value_file: own.value_file }
 }
 
 /// The reserve file of one file system.

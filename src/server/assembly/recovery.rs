@@ -174,7 +174,7 @@ fn write_database(
     index: u64,
     amount: u64,
 ) -> Result<i64, DirectoryError> {
-    let needed = SPACE_FACTOR * engine.engine.size_in_use()?;
+    let needed = SPACE_FACTOR * engine.engine.space()?.in_use;
     let dir = storage.snapshots.dir();
     if let Some(space) = storage.disk.space(dir).filter(|space| space.free < needed) {
         let (dir, free) = (dir.display(), space.free);
@@ -211,7 +211,7 @@ fn bump(
 ) -> Result<(), DirectoryError> {
     let RecoveredMember { engine, mut log, recovered, mut machine, unfinished, .. } = found;
     machine.now = storage.now;
-    let (name, dir) = (engine.name(), config.member.data_dir.clone());
+    let (name, dir) = (engine.about().name, config.member.data_dir.clone());
     let replayer =
         Replayer::new(NamedEngine { engine, name, dir }, machine, unfinished, &mut |_, _| Ok(()));
     let mut replayer = replayer.map_err(failed)?;

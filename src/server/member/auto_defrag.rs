@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use engine_api::Reclaim;
+use engine_api::{EngineExt, Reclaim};
 use quorate_core::space::auto_defrag::{AutoDefrag, Sample, until_turn};
 use quorate_core::types::MemberId;
 use quorate_proto::etcdserverpb as pb;
@@ -33,7 +33,8 @@ impl Member {
             // A run is repeated only after another compaction, so this one has to be complete. A
             // new dictionary must not learn from its rows either. No wait may follow the look at
             // the other members.
-            let waits = sample.is_disk_short || self.published().engine.compression().is_some();
+            let space = self.published().engine.space().unwrap_or_default();
+            let waits = sample.is_disk_short || space.compression.is_some();
             if waits && self.compacted(sample.compacted).await.is_err() {
                 return;
             }
@@ -63,7 +64,7 @@ impl Member {
         Some(Sample {
             now: shared.now(),
             file,
-            used: now.engine.size_after_reclaim().ok()?,
+            used: now.engine.space().ok()?.after_reclaim,
             physical_quota: self.limits.quota.physical,
             returns: defrag::estimate(&*now.engine, file).ok()?.returns(shared.disk.copy_room()),
             shrinks_in_place: now.engine.in_place().is_some(),

@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::{Duration, Instant};
 
-use engine_api::{Engine, EngineError, Reclaim, Reclaimed, Table};
+use engine_api::{Engine, EngineError, EngineExt, Reclaim, Reclaimed, Table};
 use failpoint::failpoint;
 use parking_lot::Mutex;
 use quorate_config::duration::GoDuration;

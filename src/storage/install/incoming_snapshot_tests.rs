@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::{Bound, ControlFlow};
 use std::process::{Command, Stdio};
 
-use engine_api::{Options, Table};
+use engine_api::{EngineExt, Options, Table};
 use engine_built_in::BuiltIn;
 use engine_powerloss::{Metadata, Rng, mark, trace};
 use prost::Message as _;

@@ -2,7 +2,7 @@ use std::io;
 use std::ops::{Bound, ControlFlow};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use engine_api::Table;
+use engine_api::{EngineExt, Table};
 use parking_lot::Mutex;
 use quorate_config::{LogFormat, LogLevel};
 use quorate_core::apply::StoredState;

@@ -179,7 +179,7 @@ pub fn convert(plan: &Plan, job: &Job<'_>) -> Result<Converted, OfflineError> {
     if hash != expected {
         return Err(OfflineError::Hash { source_hash: expected.hash, copy_hash: hash.hash });
     }
-    let size = new.engine.size().map_err(|error| new.failed(error))?;
+    let size = new.engine.space().map_err(|error| new.failed(error))?.size;
     drop(new_view);
     drop(new);
     drop(old_view);
@@ -216,7 +216,7 @@ fn count(
     mut estimator: Estimator,
     job: &Job<'_>,
 ) -> Result<(u64, u64), OfflineError> {
-    let about = old.engine.size_in_use().map_err(|error| old.failed(error))?;
+    let about = old.engine.space().map_err(|error| old.failed(error))?.in_use;
     job.progress.step("reading", about);
     let (mut rows, mut bytes, mut stored, mut reported) = (0, 0, 0, 0);
     for table in Table::ALL {

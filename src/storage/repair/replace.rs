@@ -21,8 +21,8 @@ use crate::times_file::TimesFile;
 use crate::wal::{self, InspectedWal, Wal, WalError, WalOptions};
 use crate::{FileError, above, create_dir_durably};
 
-/// The directory in `member` that keeps the last damaged engine, under its original relative path.
-pub const DAMAGED: &str = "damaged";
+pub use engine_built_in::DAMAGED;
+
 /// The directory that keeps the last damaged WAL. It is inside the WAL directory, which may be on a
 /// separate disk. etcd skips names that end in `.tmp`.
 const DAMAGED_WAL: &str = "damaged.tmp";

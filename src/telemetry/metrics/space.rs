@@ -64,8 +64,9 @@ impl Metrics {
             Space::shown(quota, sizes, engine.about().reclaim);
         // Padding counts as in use, although it does not count towards the quota. An engine error
         // is ignored here, because the next write reports it.
-        let padded = engine.size_after_reclaim().unwrap_or(0).min(sizes.physical);
-        let compression = engine.compression().unwrap_or_default();
+        let space = engine.space().unwrap_or_default();
+        let padded = space.after_reclaim.min(sizes.physical);
+        let compression = space.compression.unwrap_or_default();
         let saved = compression.saved_bytes.min(sizes.live) as f64;
         self.db_size.set(total);
         self.db_size_in_use.set((in_use - saved).max(padded as f64));

@@ -128,7 +128,7 @@ pub fn run(
                 Some(file) => file.note(engine, &options),
                 None => args.engine.is_none().then(|| {
                     format!(
-                        "note: each member gets {}, as the one that took the backup's snapshot had it. For a member \
+                        "note: each member gets {}, as the one that took the backup's snapshot had it, or else the default. For a member \
                          that had others, give --engine and --engine-options, or --config-file",
                         engine_in_words(engine, &options)
                     )

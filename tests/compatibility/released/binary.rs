@@ -270,12 +270,3 @@ pub(super) fn run_json_steps() -> Vec<Fields> {
     }
     found
 }
-
-/// The reader refuses unknown fields, so this also keeps the fields that `bench engines --json`
-/// writes.
-#[test]
-fn a_released_benchmark_report_is_read() {
-    let report = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/compatibility/released/report.json");
-    let output = Command::new(binary()).args(["bench", "report", report]).output().unwrap();
-    assert!(String::from_utf8_lossy(&output.stdout).contains("memory"), "{output:?}");
-}

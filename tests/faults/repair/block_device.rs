@@ -5,7 +5,9 @@ use std::ops::{ControlFlow, Range};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine_api::{Batch, Durability, Engine, EngineError, Options, Table, scan_in_slices};
+use engine_api::{
+    Batch, Durability, Engine, EngineError, EngineExt, Options, Table, scan_in_slices,
+};
 use engine_conformance::Rng;
 use engine_shared::refresh::refresh;
 use quorate_proto::etcdserverpb as pb;

@@ -22,8 +22,8 @@ pub fn files_in(dir: &Path) -> Vec<PathBuf> {
 }
 
 pub fn engine_files(member: &Member) -> Vec<PathBuf> {
-    let dirs =
-        ["redb", "lmdb", "fjall"].map(|name| member.data.join(format!("member/engine-{name}")));
+    let dirs = ["redb", "lmdb", "fjall", "sqlite"]
+        .map(|name| member.data.join(format!("member/engine-{name}")));
     let bbolt = Some(member.data.join("member/snap/db")).filter(|path| path.exists());
     dirs.iter().flat_map(|dir| files_in(dir)).chain(bbolt).collect()
 }

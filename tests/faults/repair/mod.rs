@@ -10,6 +10,7 @@
 //! ```
 
 mod accepted;
+mod added;
 mod block_device;
 mod copies;
 mod faults;

@@ -5,7 +5,7 @@ use std::fs::File;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
-use engine_api::{Batch, Durability, Engine, Options, Table};
+use engine_api::{Batch, Durability, Engine, EngineExt, Options, Table};
 use engine_shared::extents::ExtentRewriter;
 use engine_shared::free_space::show_freed_blocks;
 use quorate_proto::etcdserverpb as pb;

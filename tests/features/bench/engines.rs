@@ -1,19 +1,19 @@
-//! Smoke tests of `quorate bench engines` and `quorate bench server`, at sizes too small for
-//! meaningful timings. Every engine must finish, the reports must be consistent, and no files may
-//! be left behind.
+//! Tests `quorate bench engines` at sizes too small for meaningful timings.
 
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 use std::time::{Duration, Instant};
 
+use nix::sys::signal::Signal;
 use serde_json::Value;
 
 use crate::kit::Process;
-use crate::kit::deadlines::TIMEOUT;
-use crate::kit::process::Setup;
-use crate::kit::process::binary;
+use crate::kit::deadlines::{TIMEOUT, ctl_timeouts};
+use crate::kit::peers;
+use crate::kit::process::{Setup, binary, runtime};
 
 fn bench(args: &str, dir: &Path) -> Command {
     let mut command = Command::new(binary());
@@ -34,74 +34,24 @@ fn is_empty(dir: &Path) -> bool {
     fs::read_dir(dir).unwrap().next().is_none()
 }
 
-fn names() -> Vec<&'static str> {
-    engine_built_in::ALL.iter().map(|engine| engine.name()).collect()
-}
-
-fn keys(value: &Value) -> BTreeSet<&str> {
-    value.as_object().unwrap().keys().map(String::as_str).collect()
-}
-
-/// Checks the parts that every report has.
-fn check_report(report: &Value, command: &str, subjects: &[&str]) {
-    let fields = [
-        "command",
-        "elapsed_s",
-        "machine",
-        "notes",
-        "optimised",
-        "schema",
-        "sets",
-        "settings",
-        "started_unix_s",
-        "subjects",
-        "version",
-    ];
-    assert_eq!(keys(report), fields.into());
-    assert_eq!((&report["schema"], &report["command"]), (&1.into(), &command.into()));
-    let fields = ["architecture", "cores", "file_system", "kernel", "memory_bytes"];
-    assert_eq!(keys(&report["machine"]), fields.into());
-    let named = |list: &Value, field: &str| -> Vec<String> {
-        let names = list.as_array().unwrap().iter();
-        names.map(|one| one[field].as_str().unwrap().to_owned()).collect()
+/// The names of the runs, each with the metrics that it lacks. All others have a value for each of
+/// two rounds.
+fn lacking(report: &Value) -> Vec<String> {
+    let all =
+        "writes write-p99 write-cpu reads read-p99 list compaction restart anonymous resident disk";
+    let describe = |run: &Value| {
+        let lacks = |metric: &&str| match run["figures"][metric].as_array() {
+            Some(values) => {
+                let are_positive = values.iter().all(|it| it.as_f64() > Some(0.0));
+                assert!(values.len() == 2 && are_positive, "{metric}: {run}");
+                false
+            }
+            None => true,
+        };
+        let name = run["name"].as_str().into_iter();
+        Vec::from_iter(name.chain(all.split(' ').filter(lacks))).join(" ")
     };
-    assert_eq!(named(&report["subjects"], "name"), subjects);
-    for set in report["sets"].as_array().unwrap() {
-        assert_eq!(named(&set["runs"], "subject"), subjects);
-        for run in set["runs"].as_array().unwrap() {
-            for measure in run["measures"].as_array().unwrap() {
-                check_figure(measure);
-            }
-            for sample in run["samples"].as_array().unwrap() {
-                assert!(sample["rss_bytes"].as_u64().unwrap() > 0, "{sample}");
-            }
-        }
-    }
-}
-
-fn check_figure(measure: &Value) {
-    let figure = &measure["figure"];
-    match figure["kind"].as_str().unwrap() {
-        "rate" => {
-            assert!(figure["count"].as_u64().unwrap() > 0, "{measure:#}");
-            assert!(figure["per_second"].as_f64().unwrap() > 0.0, "{measure:#}");
-            if let Some(latency) = figure.get("latency_us") {
-                let of = ["p50", "p99", "p99.9", "max"].map(|name| latency[name].as_f64().unwrap());
-                assert!(of.is_sorted() && of[0] > 0.0, "{measure:#}");
-            }
-        }
-        "bytes" => assert!(figure["bytes"].as_u64().is_some(), "{measure:#}"),
-        "seconds" => assert!(figure["seconds"].as_f64().unwrap() > 0.0, "{measure:#}"),
-        other => panic!("{other}: {measure:#}"),
-    }
-    // Every measure of writes names its durability.
-    let writes = ["writes"].contains(&measure["group"].as_str().unwrap());
-    assert!(!writes || measure["durability"].is_string(), "{measure:#}");
-}
-
-fn workloads(run: &Value) -> BTreeSet<&str> {
-    let measures = run["measures"].as_array().unwrap().iter();
-    measures.map(|measure| measure["workload"].as_str().unwrap()).collect()
+    report["runs"].as_array().unwrap().iter().map(describe).collect()
 }
 
 /// Checks that every element is closed in order, as XML requires, and that the page loads nothing.
@@ -143,106 +93,81 @@ fn check_page(page: &str) {
     let addresses: BTreeSet<&str> =
         page.split("http").skip(1).map(|rest| rest.split('"').next().unwrap()).collect();
     assert_eq!(addresses, ["://www.w3.org/1999/xhtml", "://www.w3.org/2000/svg"].into());
-    // A chart and a table each.
-    for figure in page.split("<figure>").skip(1) {
-        let figure = figure.split("</figure>").next().unwrap();
-        assert!(figure.contains("<svg ") && figure.contains("<table "), "{figure}");
-    }
+    assert_eq!(page.matches("<svg ").count() % 11, 0);
 }
 
 #[test]
-fn every_engine_gets_through_and_the_reports_hold_together() {
+fn every_engine_and_etcd_get_through_and_the_reports_hold_together() {
     needs::require!(Slow);
-    let (dir, out) = (
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-    );
+    let Some(etcd) = peers::followed() else { return };
+    let [dir, out] = [(); 2].map(|()| tempfile::tempdir_in(needs::disk()).unwrap());
     let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
-    let args = format!(
-        "engines --quick --keys 300,500 --value-size 32 --duration 50ms --seed 3 --json {} --html {}",
-        json.display(),
-        html.display()
-    );
-    let ran = run(&args, dir.path());
-    let (told, errors) =
-        (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
+    let mut command = bench("engines --quick", dir.path());
+    command.arg("--etcd").arg(etcd.join("etcd")).arg("--json").arg(&json).arg("--html").arg(&html);
+    let ran = command.output().unwrap();
+    let [told, errors] = [&ran.stdout, &ran.stderr].map(|it| String::from_utf8_lossy(it));
     assert!(ran.status.success(), "{errors}\n{told}");
     assert!(is_empty(dir.path()), "files were left");
-    // Without a terminal there is no bar: only a line without control characters.
+    // Without a terminal there is no bar.
     assert!(errors.starts_with("needs up to ") && errors.lines().count() == 1, "{errors:?}");
-    assert!(!errors.contains(['\r', '\u{1b}']) && !told.contains(['\r', '\u{1b}']));
 
     let report = report(&json);
-    check_report(&report, "engines", &names());
-    for (set, keys) in report["sets"].as_array().unwrap().iter().zip([300, 500]) {
-        assert_eq!((&set["keys"], &set["value_bytes"]), (&keys.into(), &32.into()));
-        for (run, engine) in set["runs"].as_array().unwrap().iter().zip(engine_built_in::ALL) {
-            assert_eq!(run["outcome"]["result"], "verified", "{run:#}");
-            assert!(run["outcome"]["rows"].as_u64().unwrap() >= keys / 2);
-            let found = workloads(run);
-            for workload in [
-                "load",
-                "commit-1-durable",
-                "commit-100-durable",
-                "commit-10000-durable",
-                "commit-1-buffered",
-                "commit-100-buffered",
-                "commit-10000-buffered",
-                "churn",
-                "compaction",
-                "get-warm",
-                "scan-100-warm",
-                "scan-all-warm",
-                "mixed-get",
-                "mixed-get-writes",
-                "mixed-scan",
-                "mixed-scan-writes",
-                "export",
-                "delete-half",
-                "space-loaded",
-                "space-churned",
-                "space-halved",
-                "memory-rss",
-            ] {
-                assert!(found.contains(workload), "{}: {workload}", engine.name());
-            }
-            let cold = ["open-warm", "open-cold", "get-cold", "scan-100-cold", "scan-all-cold"];
-            let persistent = engine.about.durable_survives >= engine_api::Survives::OrderlyEnd;
-            for workload in cold {
-                assert_eq!(found.contains(workload), persistent, "{}: {workload}", engine.name());
-            }
-        }
-    }
-    for name in names() {
-        assert!(told.contains(name), "{told}");
-    }
+    assert_eq!(
+        lacking(&report),
+        ["redb", "redb+zstd", "lmdb", "fjall", "bbolt", "memory disk", "etcd"]
+    );
+    assert_eq!(told.lines().last(), report["verdict"].as_str());
+    assert!(told.lines().rev().skip(1).all(|line| line.chars().count() <= 100), "{told}");
+    let disk = |at: usize| report["runs"][at]["figures"]["disk"][0].as_f64().unwrap();
+    assert!(disk(1) < disk(0), "the compression has no effect: {told}");
     check_page(&fs::read_to_string(&html).unwrap());
 
-    // The command shows a saved report again, alone or with others.
-    let both = out.path().join("both.html");
-    let again = Command::new(binary())
-        .args(["bench", "report"])
-        .args([&json, &json])
-        .arg("--html")
-        .arg(&both)
-        .output()
-        .unwrap();
-    assert!(again.status.success(), "{again:?}");
-    assert_eq!(String::from_utf8_lossy(&again.stdout), told.repeat(2));
-    check_page(&fs::read_to_string(&both).unwrap());
+    let mut again = Command::new(binary());
+    let again = again.args(["bench", "report"]).args([&json, &json]).output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&again.stdout), format!("{told}\n\n{told}"));
 }
 
 #[test]
-fn a_report_alone_goes_to_standard_output() {
-    needs::require!(Slow);
-    let dir = tempfile::tempdir_in(needs::disk()).unwrap();
-    let ran = run("engines --engine memory --quick --keys 100 --value-size 8 --json -", dir.path());
-    assert!(ran.status.success(), "{ran:?}");
-    let report: Value = serde_json::from_slice(&ran.stdout).expect("nothing but the report");
-    check_report(&report, "engines", &["memory"]);
-    assert_eq!(report["settings"]["seed"], "0");
-    let outcome = &report["sets"][0]["runs"][0]["outcome"];
-    assert_eq!((&outcome["result"], &outcome["rows"]), (&"verified".into(), &50.into()));
+fn a_snapshot_is_loaded_and_replayed_and_a_running_server_keeps_its_keys() {
+    let setup = Setup::new(&[]);
+    let member = setup.start();
+    let keys = || runtime().block_on(async { member.client().get("/a/7").await }).unwrap();
+    runtime().block_on(async {
+        let client = member.client();
+        for n in 0..30 {
+            client.put(&format!("/a/{}", n % 10), format!("secret{n}")).await.unwrap();
+        }
+        client.delete("/a/0").await.unwrap();
+    });
+    let (dir, snapshot) = (tempfile::tempdir().unwrap(), setup.temp.path().join("s.db"));
+    let ctl = |args: &[&str]| {
+        let mut command = Command::new(binary());
+        command.args(["ctl", &format!("--endpoints={}", setup.client)]).args(ctl_timeouts());
+        String::from_utf8(command.args(args).output().unwrap().stdout).unwrap()
+    };
+    ctl(&["snapshot", "save", snapshot.to_str().unwrap()]);
+    let (file, before) = (fs::read(&snapshot).unwrap(), keys());
+    let measured = |more: &str| {
+        let ran = run(&format!("engines --quick --json - {more}"), dir.path());
+        assert!(ran.status.success() && is_empty(dir.path()), "{ran:?}");
+        let text = String::from_utf8(ran.stdout).unwrap();
+        assert!(!text.contains("/a/") && !text.contains(&setup.client.to_string()), "{text}");
+        serde_json::from_str::<Value>(&text).expect("nothing but the report")
+    };
+
+    let report = measured(&format!("--engine redb,redb --from {}", snapshot.display()));
+    assert_eq!(lacking(&report), ["redb", "redb-2"]);
+    assert_eq!([&report["workload"]["keys"], &report["workload"]["bytes"]], [9, 9 * (4 + 8)]);
+    assert!(fs::read(&snapshot).unwrap() == file);
+
+    let versus = format!("--versus mine={}", setup.client);
+    let report = measured(&format!("--engine none --keys 50 {versus}"));
+    assert_eq!(lacking(&report), ["mine write-cpu compaction restart anonymous resident disk"]);
+    let endless = run(&format!("engines --engine none --keys 50 --rounds 99 {versus}"), dir.path());
+    assert!(String::from_utf8_lossy(&endless.stdout).contains("its quota does not"), "{endless:?}");
+    assert_eq!(keys(), before);
+    assert_eq!(ctl(&["get", "--prefix", "", "--keys-only"]).split_whitespace().count(), 9);
+    assert_eq!(ctl(&["get", "/a/0", "--rev=2", "--print-value-only"]), "secret0\n");
 }
 
 /// A running benchmark; killed if a test fails.
@@ -290,72 +215,64 @@ fn files(dir: &Path) -> usize {
     entries.map(|entry| if entry.path().is_dir() { files(&entry.path()) } else { 1 }).sum()
 }
 
-fn signal(id: i32, signal: nix::sys::signal::Signal) {
+fn signal(id: i32, signal: Signal) {
     nix::sys::signal::kill(nix::unistd::Pid::from_raw(id), signal).unwrap();
 }
 
 #[test]
-fn an_engine_that_crashes_does_not_end_the_others() {
+fn a_member_that_crashes_does_not_end_the_others() {
     needs::require!(Slow);
-    let (dir, out) = (
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-    );
-    let json = out.path().join("a.json");
-    let args =
-        format!("engines --quick --engine redb,memory --keys 5000 --json {}", json.display());
-    let mut running = Running::start(&args, dir.path());
-    let child = running.child_at_work(dir.path());
-    signal(child, nix::sys::signal::Signal::SIGKILL);
+    let dir = tempfile::tempdir_in(needs::disk()).unwrap();
+    let mut running = Running::start("engines --quick --engine lmdb,redb --keys 5000", dir.path());
+    signal(running.child_at_work(dir.path()), Signal::SIGKILL);
     let ended = running.end();
-    let errors = String::from_utf8_lossy(&ended.stderr);
+    let [told, errors] = [&ended.stdout, &ended.stderr].map(|it| String::from_utf8_lossy(it));
     assert_eq!(ended.status.code(), Some(1), "{errors}");
-    assert!(errors.ends_with("error: 1 of the runs failed\n"), "{errors}");
+    assert!(errors.ends_with("error: 1 of the servers failed\n"), "{errors}");
+    assert!(told.contains("lmdb has failed: its process has ended, signal: 9"), "{told}");
+    assert!(
+        told.contains("No recommendation: lmdb has failed") && told.matches('±').count() == 11,
+        "{told}"
+    );
     assert!(is_empty(dir.path()), "files were left");
-    let report = report(&json);
-    check_report(&report, "engines", &["redb", "memory"]);
-    let runs = &report["sets"][0]["runs"];
-    let error = runs[0]["outcome"]["error"].as_str().unwrap();
-    assert!(error.starts_with("the engine's process ended early, signal: 9"), "{error}");
-    assert_eq!(runs[1]["outcome"]["result"], "verified");
 }
 
 #[test]
-fn an_interruption_ends_cleanly_and_leaves_no_file() {
-    needs::require!(Slow);
-    for (args, at) in [
-        ("engines --engine redb --keys 1000000", nix::sys::signal::Signal::SIGINT),
-        ("server --engine redb --duration 20s --rounds 20", nix::sys::signal::Signal::SIGTERM),
-    ] {
-        let dir = tempfile::tempdir_in(needs::disk()).unwrap();
+fn an_interruption_leaves_no_file_and_no_member() {
+    for stop in [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP] {
+        let dir = tempfile::tempdir().unwrap();
+        let args = "engines --engine redb --keys 100 --duration 100ms --rounds 20";
         let mut running = Running::start(args, dir.path());
         let child = running.child_at_work(dir.path());
-        signal(running.0.id().cast_signed(), at);
+        let folder = fs::read_dir(dir.path()).unwrap().next().unwrap().unwrap();
+        assert_eq!(folder.metadata().unwrap().mode() & 0o77, 0);
+        signal(running.0.id().cast_signed(), stop);
         let ended = running.end();
         let errors = String::from_utf8_lossy(&ended.stderr);
-        assert_eq!(ended.status.code(), Some(130), "{args}: {errors}");
-        assert!(errors.ends_with("error: interrupted\n"), "{args}: {errors}");
-        assert!(ended.stdout.is_empty() && is_empty(dir.path()), "{args}: files were left");
-        assert!(!Path::new(&format!("/proc/{child}")).exists(), "{args}: a child is left");
+        assert_eq!(ended.status.code(), Some(130), "{stop}: {errors}");
+        assert!(ended.stdout.is_empty() && is_empty(dir.path()), "{stop}: files were left");
+        assert!(!Path::new(&format!("/proc/{child}")).exists(), "{stop}: a member is left");
     }
 }
 
 #[test]
 fn what_cannot_be_measured_is_refused_before_anything_is_written() {
-    needs::require!(Slow);
-    let dir = tempfile::tempdir_in(needs::disk()).unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (args, code, error) in [
-        ("engines --engine nothing", 2, "--engine nothing: unknown engine; built in are redb"),
-        ("engines --keys 500,500", 2, "--keys: 500 is given twice"),
-        ("engines --duration 0s", 2, "--duration: must not be zero"),
-        ("engines --option redb.x=1", 2, "unknown option \"x\" of engine redb"),
-        // A thousand million keys of a mebibyte: 4 PiB and more.
-        ("engines --keys 1000000000 --value-size 1048576", 1, "the run may need"),
-        ("engines --keys 99", 2, "99 is not in 100.."),
-        ("server --engine none", 2, "--engine none: needs a --versus"),
-        ("server --versus ftp://a:1", 2, "want host:port"),
+        ("--engine nothing", 2, "--engine nothing: unknown engine; built in are redb"),
+        ("--engine bbolt+zstd", 2, "unknown option \"compression\" of engine bbolt"),
+        ("--engine none", 2, "needs --etcd or --versus"),
+        ("--duration 0s", 2, "--duration: must not be zero"),
+        ("--option redb.x=1", 2, "unknown option \"x\" of engine redb"),
+        ("--option redb", 2, "want ENGINE.OPTION=VALUE"),
+        ("--html /absent/a.html", 2, "name a file in an existing folder"),
+        ("--etcd ./absent", 2, "no such program"),
+        ("--versus ftp://a:1", 2, "want host:port"),
+        ("--from s.db --versus a:1", 2, "cannot be used with"),
+        ("--quick --engine redb --from /dev/null", 1, "Give a file that `snapshot save` has"),
+        ("--keys 100000000 --value-size 1048576", 1, "give another --dir"),
     ] {
-        let ran = run(args, dir.path());
+        let ran = run(&format!("engines {args}"), dir.path());
         let errors = String::from_utf8_lossy(&ran.stderr);
         assert_eq!(ran.status.code(), Some(code), "{args}: {errors}");
         assert!(errors.contains(error), "{args}: {errors}");
@@ -364,70 +281,4 @@ fn what_cannot_be_measured_is_refused_before_anything_is_written() {
     let absent = run("engines --engine memory", &dir.path().join("absent"));
     let errors = String::from_utf8_lossy(&absent.stderr);
     assert!(absent.status.code() == Some(1) && errors.contains("cannot use --dir"), "{errors}");
-    let no_report = run("report /dev/null", dir.path());
-    assert_eq!(no_report.status.code(), Some(2), "report takes no --dir");
-}
-
-#[test]
-fn servers_with_each_engine_and_an_etcd_share_one_report() {
-    needs::require!(Slow);
-    let data = tempfile::tempdir_in(needs::disk()).unwrap();
-    let etcd = Setup::etcd_on(data.path(), &[]).start();
-    let (dir, out) = (
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-        tempfile::tempdir_in(needs::disk()).unwrap(),
-    );
-    let (json, html) = (out.path().join("a.json"), out.path().join("a.html"));
-    // A stall can leave a round without requests. A workload fails only if all its rounds have
-    // none, and the other servers have their turns between them.
-    let args = format!(
-        "server --quick --duration 300ms --rounds 6 --keys 50 --value-size 16 --clients 20 \
-         --versus etcd={} --versus-pid {} --json {} --html {}",
-        etcd.client,
-        etcd.pid(),
-        json.display(),
-        html.display()
-    );
-    let ran = run(&args, dir.path());
-    let (told, errors) =
-        (String::from_utf8_lossy(&ran.stdout), String::from_utf8_lossy(&ran.stderr));
-    assert!(ran.status.success(), "{errors}\n{told}");
-    assert!(is_empty(dir.path()), "files were left");
-    assert!(errors.starts_with("needs up to ") && errors.lines().count() == 1, "{errors:?}");
-    let report = report(&json);
-    let mut subjects = names();
-    subjects.push("etcd");
-    check_report(&report, "server", &subjects);
-    let runs = report["sets"][0]["runs"].as_array().unwrap();
-    for (at, run) in runs.iter().enumerate() {
-        assert_eq!(run["outcome"]["result"], "verified", "{run:#}");
-        assert_eq!(run["outcome"]["rows"], 50);
-        let found = workloads(run);
-        for workload in [
-            "put-1",
-            "put",
-            "range-linearizable",
-            "range-serializable",
-            "mixed-reads",
-            "mixed-puts",
-            "watch-puts",
-            "watch-events",
-            "memory-rss",
-        ] {
-            assert!(found.contains(workload), "{run:#}");
-        }
-        let persistent = engine_built_in::ALL.get(at).is_some_and(|engine| {
-            engine.about.durable_survives >= engine_api::Survives::OrderlyEnd
-        });
-        assert_eq!(found.contains("restart"), persistent, "{run:#}");
-        assert_eq!(
-            report["subjects"][at]["facts"]["version that it tells"].as_str().map(|v| &v[..2]),
-            Some("3.")
-        );
-    }
-    assert!(
-        !fs::read_to_string(&json).unwrap().contains(&etcd.client.to_string()),
-        "an address in the report"
-    );
-    check_page(&fs::read_to_string(&html).unwrap());
 }

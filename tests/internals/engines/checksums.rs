@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::Path;
 use std::sync::Arc;
 
-use engine_api::{Batch, Durability, Engine, EngineError, Options, Table};
+use engine_api::{Batch, Durability, Engine, EngineError, EngineExt, Options, Table};
 use engine_built_in::find;
 use engine_conformance::Rng;
 use quorate_core::apply::StoredState;
@@ -137,9 +137,9 @@ fn a_migration_takes_nothing_of_the_quota_and_locks_older_releases_out() {
         let dir = tempfile::tempdir().unwrap();
         open_unchecked(name, dir.path()).commit(&puts(0..60_000), Durability::Durable).unwrap();
         let engine = open(name, dir.path()).unwrap();
-        let before = engine.size_in_use().unwrap();
+        let before = engine.space().unwrap().in_use;
         while engine.add_checksums(1 << 20).unwrap().is_continue() {}
-        let after = engine.size_in_use().unwrap();
+        let after = engine.space().unwrap().in_use;
         assert!(after <= before && after > before / 20 * 19, "{name}: {before} to {after}");
         drop(engine);
         let old = open_unchecked(name, dir.path());

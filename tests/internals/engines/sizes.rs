@@ -36,8 +36,9 @@ fn check(rows: u64, length: impl Fn(&mut Rng) -> usize) {
         let longest = puts.ops.iter().map(|op| op.len() as u64).max().unwrap_or(0);
         let spare = if name == "bbolt" { 2 * longest } else { 0 };
         let open = || built_in.open(dir.path(), &Options::defaults(built_in.about)).unwrap();
-        let sizes =
-            |engine: &dyn Engine| (engine.size().unwrap(), engine.size_after_reclaim().unwrap());
+        let sizes = |engine: &dyn Engine| {
+            (engine.space().unwrap().size, engine.space().unwrap().after_reclaim)
+        };
         for batch in [&puts, &deletes] {
             let engine = open();
             engine.commit(batch, Durability::Durable).unwrap();
@@ -65,7 +66,7 @@ fn the_space_that_deletes_leave_within_pages_is_not_promised_to_new_rows() {
     for built_in in persistent() {
         let dir = tempfile::tempdir().unwrap();
         let engine = built_in.open(dir.path(), &Options::defaults(built_in.about)).unwrap();
-        if !engine.reuses_free_space() {
+        if !engine.space().unwrap().is_reused {
             continue;
         }
         let commit = |rows: std::ops::Range<u64>, write: &dyn Fn(&mut Batch, u64)| {
@@ -78,11 +79,12 @@ fn the_space_that_deletes_leave_within_pages_is_not_promised_to_new_rows() {
         let put = |batch: &mut Batch, n| batch.put(Table::Key, key(n), vec![7; 300]);
         commit(0..ROWS, &put);
         commit(0..ROWS / 2, &|batch, n| batch.delete(Table::Key, key(2 * n)));
-        let size = engine.size().unwrap();
-        let free = size - engine.size_after_reclaim().unwrap();
-        let promised = engine.value_file().map_or(free, |file| file.other_free_bytes);
+        let size = engine.space().unwrap().size;
+        let free = size - engine.space().unwrap().after_reclaim;
+        let promised =
+            engine.space().unwrap().value_file.map_or(free, |file| file.other_free_bytes);
         commit(ROWS..ROWS + promised / engine_bytes(1, 317), &put);
-        let grown = engine.size().unwrap().saturating_sub(size);
+        let grown = engine.space().unwrap().size.saturating_sub(size);
         assert!(grown <= 4 * SLACK, "{}: {promised} promised, {grown} grown", built_in.name());
     }
 }

@@ -138,8 +138,8 @@ impl Rig {
             |_| answered,
             self.quota,
             || Sizes {
-                live: self.engine.size_in_use().unwrap(),
-                physical: self.engine.size().unwrap(),
+                live: self.engine.space().unwrap().in_use,
+                physical: self.engine.space().unwrap().size,
             },
             &mut effects,
         );

@@ -228,7 +228,7 @@ impl Applier {
         let (mut batch, index) = self.machine.cut();
         failpoint!("commitAfterPreCommitHook");
         let now = self.deps.shared.published.load_full();
-        let at_once = self.batches.wants_durable || now.engine.others_read();
+        let at_once = self.batches.wants_durable || now.engine.abilities().others_read;
         let durability = self.batches.durability.cut(self.deps.shared.now(), at_once);
         self.batches.wants_durable = false;
         let is_durable = durability == Durability::Durable;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine_api::EngineExt;
 use failpoint::failpoint;
 use quorate_core::policy::durability::DurabilityPolicy;
 use quorate_core::types::Index;

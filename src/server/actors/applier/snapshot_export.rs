@@ -80,7 +80,7 @@ pub fn with_producer<T>(
         true => (Some(SpaceReservation::default()), Duration::ZERO),
         false => (reservation, SLOW_AFTER),
     };
-    let size = || engine.size().unwrap_or(0);
+    let size = || engine.space().map_or(0, |it| it.size);
     let is_for_peer = target == ExportTarget::Member;
     Ok(work(&Producer {
         target,
@@ -88,12 +88,12 @@ pub fn with_producer<T>(
         dir,
         free_bytes: &|| free_bytes(dir).filter(|_| !blocks_here()),
         engine_bytes: &size,
-        unused_bytes: &|| size().saturating_sub(engine.size_after_reclaim().unwrap_or(0)),
+        unused_bytes: &|| engine.space().map_or(0, |it| it.size.saturating_sub(it.after_reclaim)),
         free_bytes_min: shared.disk.stream_floor(),
         on_full: &|| {
             shared.disk.note_ended_stream(is_for_peer.then(|| shared.published.load().applied));
         },
-        live_bytes: engine.size_in_use()?,
+        live_bytes: engine.space()?.in_use,
         permit: Cell::new(reservation.map(|reservation| Arc::new(reservation) as Arc<dyn Permit>)),
         slow_after,
         stall_timeout: STALL_TIMEOUT,

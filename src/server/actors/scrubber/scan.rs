@@ -5,6 +5,7 @@ use std::ops::ControlFlow;
 use std::sync::Arc;
 use std::time::Duration;
 
+use engine_api::EngineExt;
 use quorate_core::repair::{DamageKind, Finding};
 use quorate_storage::scrub::{DamagedFile, Pace};
 use quorate_storage::snap_dir::SnapError;

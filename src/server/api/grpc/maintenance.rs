@@ -88,16 +88,17 @@ impl Maintenance {
                 id => format!("memberID:{id} alarm:{kind}"),
             }
         }));
+        let space = now.engine.space().map_err(storage_error)?;
         Ok(pb::StatusResponse {
             header: member.header_of(&now),
             version: quorate_core::cluster::membership::ETCD_VERSION.to_string(),
-            db_size: now.engine.size().map_err(storage_error)? as i64,
+            db_size: space.size as i64,
             leader: leader.map_or(0, |id| id.0),
             raft_index: member.committed().0,
             raft_term: now.term.0,
             raft_applied_index: now.applied.0,
             errors,
-            db_size_in_use: now.engine.size_after_reclaim().map_err(storage_error)? as i64,
+            db_size_in_use: space.after_reclaim as i64,
             is_learner: now.members.is_learner(),
             storage_version: member.storage_version().map_or(String::new(), |v| v.to_string()),
             db_size_quota: member.limits().quota_reported,

@@ -16,6 +16,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::Addr;
+use engine_api::EngineExt;
 use tokio::sync::mpsc;
 
 pub(super) use self::round::compare;

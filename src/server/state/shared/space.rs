@@ -2,7 +2,7 @@
 
 use std::sync::atomic::Ordering;
 
-use engine_api::{Compression, Engine};
+use engine_api::{Compression, Engine, Space};
 use quorate_core::space::quota::{Quota, Sizes};
 use quorate_core::types::Index;
 
@@ -12,16 +12,16 @@ impl Shared {
     /// Updates [`Shared::sizes`]. Call this after a commit, a defragmentation or a snapshot
     /// install. Returns false if the engine has failed.
     pub fn measure(&self, engine: &dyn Engine) -> bool {
-        let (live, physical) = match (engine.size_in_use(), engine.size()) {
-            (Ok(live), Ok(physical)) => (live, physical),
-            (Err(error), _) | (_, Err(error)) => {
+        let Space { in_use: live, size: physical, compression, .. } = match engine.space() {
+            Ok(space) => space,
+            Err(error) => {
                 // The next write to the engine reports any other failure.
                 self.exit.report_if_damage(&error);
                 return false;
             }
         };
         self.sizes[0].store(live, Ordering::Relaxed);
-        if self.disk.notice().is_defragmenting && engine.compression().is_some() {
+        if self.disk.notice().is_defragmenting && compression.is_some() {
             // The rewritten values grow the files until the copy replaces them. Like the copy,
             // they must not raise NOSPACE.
             self.sizes[1].fetch_min(physical, Ordering::Relaxed);
@@ -53,14 +53,14 @@ impl Shared {
     /// What the live bytes take in the engine, if it holds compressed values.
     pub fn stored_bytes(&self) -> Option<u64> {
         // The last measurement may be from before the commit that has changed the saving.
-        let engine = self.published.load().engine.clone();
-        let saved = engine.compression()?.saved_bytes;
-        Some(engine.size_in_use().ok()?.saturating_sub(saved))
+        let space = self.published.load().engine.space().ok()?;
+        Some(space.in_use.saturating_sub(space.compression?.saved_bytes))
     }
 
     /// The disk space that a defragmentation needs besides its copy, to rewrite compressed values.
     pub fn rewrite_bytes(&self) -> u64 {
-        self.published.load().engine.compression().map_or(0, Compression::extra_reclaim_bytes)
+        let space = self.published.load().engine.space().unwrap_or_default();
+        space.compression.map_or(0, Compression::extra_reclaim_bytes)
     }
 
     /// Returns the effective quota. It exceeds the configured one after a NOSPACE alarm was

@@ -5,7 +5,7 @@ use std::ops::ControlFlow;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use engine_api::{Options, View};
+use engine_api::{EngineExt, Options, View};
 use engine_built_in::BuiltIn;
 use tempfile::TempDir;
 

@@ -45,7 +45,7 @@ pub type FindSnapshot<'f> =
 
 /// Whether `dir` has an engine that was built for the snapshot at `index`, and waits for a start.
 pub fn has_received_engine(dir: &Path, index: u64) -> bool {
-    let mut homes = engine_built_in::ALL.iter().filter_map(|engine| engine.home(dir));
+    let mut homes = engine_built_in::all().into_iter().filter_map(|engine| engine.home(dir));
     homes.any(|home| crate::install::received_engine(&home, index).exists())
 }
 

@@ -66,14 +66,14 @@ impl Source {
         }
         let locks = lock_shared(&dir, &wal, job)?;
         let mut found = Vec::new();
-        for engine in engine_built_in::ALL {
+        for engine in engine_built_in::present(&dir).map_err(FileError::at("examine", &dir))? {
             let Some(home) = engine.home(&dir) else { continue };
             // If a crash interrupted a snapshot install, the old engine is in the `.replaced`
             // directory.
             let beside = home.file.is_none().then(|| home.replaced());
             for path in [Some(home.path()), beside].into_iter().flatten() {
                 if path.try_exists().map_err(FileError::at("examine", &path))? {
-                    found.push((*engine, path));
+                    found.push((engine, path));
                     break;
                 }
             }

@@ -118,7 +118,7 @@ pub fn restore(plan: &Plan, job: &Job<'_>) -> Result<Restored, OfflineError> {
     let mut bytes = match &source {
         Backend::File(file) => file.reader.pages() * u64::from(file.reader.page_bytes()),
         Backend::Directory(place) => {
-            place.opened.engine.size_in_use().map_err(|error| place.opened.failed(error))?
+            place.opened.engine.space().map_err(|error| place.opened.failed(error))?.in_use
         }
     };
     let mut stored = bytes;

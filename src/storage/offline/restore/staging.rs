@@ -6,7 +6,7 @@ use std::ops::{Bound, ControlFlow};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use engine_api::{Batch, Durability, EngineError, Table, View};
+use engine_api::{Batch, Durability, EngineError, EngineExt, Table, View};
 use quorate_core::auth;
 use quorate_core::cluster::membership::MemberRecord;
 use quorate_core::meta::{CONF_STATE, CONSISTENT_INDEX, ETCD_MEMBERS, TERM, conf_state_json};

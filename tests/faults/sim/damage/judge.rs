@@ -3,6 +3,7 @@
 
 use std::path::Path;
 
+use engine_api::EngineExt;
 use quorate_core::repair::history::REPAIRS_MAX;
 use quorate_core::repair::policy::Obstacle;
 use quorate_core::repair::{DamageKind, Finding};

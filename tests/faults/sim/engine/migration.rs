@@ -4,7 +4,10 @@
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
-use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, View};
+use engine_api::{
+    Abilities, About, Batch, Checksums, Durability, Engine, EngineError, EngineExt, Reclaimed,
+    Space, View,
+};
 use engine_checked::Checked;
 
 const STEP_BYTES: u64 = 400;
@@ -17,18 +20,6 @@ pub fn checked(engine: Arc<dyn Engine>) -> Result<Arc<dyn Engine>, EngineError> 
 }
 
 impl Engine for SlowMigration {
-    fn add_checksums(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
-        self.0.add_checksums(bytes.min(STEP_BYTES))
-    }
-
-    fn has_checksums(&self) -> bool {
-        self.0.has_checksums()
-    }
-
-    fn scrub(&self, pace: &mut dyn FnMut(u64) -> ControlFlow<()>) -> Result<(), EngineError> {
-        self.0.scrub(pace)
-    }
-
     fn about(&self) -> &'static About {
         self.0.about()
     }
@@ -41,15 +32,25 @@ impl Engine for SlowMigration {
         self.0.commit(batch, durability)
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.0.size()
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.0.size_in_use()
+    fn space(&self) -> Result<Space, EngineError> {
+        self.0.space()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.0.reclaim()
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities { checksums: Some(self), ..self.0.abilities() }
+    }
+}
+
+impl Checksums for SlowMigration {
+    fn are_complete(&self) -> bool {
+        self.0.has_checksums()
+    }
+
+    fn extend(&self, bytes: u64) -> Result<ControlFlow<()>, EngineError> {
+        self.0.add_checksums(bytes.min(STEP_BYTES))
     }
 }

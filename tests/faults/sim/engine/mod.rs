@@ -13,7 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use engine_api::{
-    About, Batch, Durability, Engine, EngineError, Reclaim, Reclaimed, Survives, View,
+    Abilities, About, Batch, Durability, Engine, EngineError, EngineExt, Reclaim, Reclaimed, Space,
+    Survives, View,
 };
 use engine_checked::Checked;
 use engine_memory::Memory;
@@ -207,17 +208,18 @@ impl Engine for Simulated {
         self.rows.commit(batch, durability)
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        Ok(self.size_in_use()? + self.ballast.free.load(Ordering::Relaxed))
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        Ok(self.rows.live.size()? + self.ballast.used.load(Ordering::Relaxed))
+    fn space(&self) -> Result<Space, EngineError> {
+        let in_use = self.rows.live.space()?.size + self.ballast.used.load(Ordering::Relaxed);
+        Ok(Space::new(in_use + self.ballast.free.load(Ordering::Relaxed), in_use))
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         self.rows.commit(&Batch::default(), Durability::Durable)?;
         self.rows.live.reclaim()
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        Abilities::default()
     }
 }
 

@@ -4,7 +4,9 @@ use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
 
 use bytes::Bytes;
-use engine_api::{About, Batch, Durability, Engine, EngineError, Reclaimed, Table, View};
+use engine_api::{
+    Abilities, About, Batch, Durability, Engine, EngineError, Reclaimed, Space, Table, View,
+};
 use engine_memory::Memory;
 use futures_util::{FutureExt, StreamExt, TryStreamExt};
 use prost::Message;
@@ -169,16 +171,16 @@ impl Engine for Counted {
         unreachable!("the test only reads")
     }
 
-    fn size(&self) -> Result<u64, EngineError> {
-        self.rows.size()
-    }
-
-    fn size_in_use(&self) -> Result<u64, EngineError> {
-        self.rows.size_in_use()
+    fn space(&self) -> Result<Space, EngineError> {
+        self.rows.space()
     }
 
     fn reclaim(&self) -> Result<Reclaimed, EngineError> {
         unreachable!("the test only reads")
+    }
+
+    fn abilities(&self) -> Abilities<'_> {
+        self.rows.abilities()
     }
 }
 
