@@ -128,7 +128,7 @@ impl<'a> Contender<'a> {
         figures.push((Metric::List, began.elapsed().as_secs_f64()));
 
         let before = look()?;
-        let writes = clients.write(plan, PATIENCE).await?;
+        let writes = self.write(&clients, plan).await?;
         figures.extend([(Metric::Writes, writes.rate()), (Metric::WriteP99, writes.p99())]);
         look()?;
 
@@ -214,6 +214,22 @@ impl<'a> Contender<'a> {
         Ok(())
     }
 
+    /// Does the round's writes. A member answers before its engine has a write, so a short burst
+    /// would hide a slow engine. The time therefore lasts until the engine has caught up.
+    async fn write(&self, clients: &Clients, plan: &Plan<'_>) -> Outcome<Timing> {
+        if !matches!(self.entrant.server, Server::Member { .. }) {
+            return Ok(clients.write(plan, PATIENCE).await?);
+        }
+        // A compaction waits for all earlier commits. These two discard next to nothing, and the
+        // first shows what that takes on an idle engine.
+        let mut channel = clients.channel();
+        let revisions = [new_revision(&mut channel).await?, new_revision(&mut channel).await?];
+        let idle = compact_to(&mut channel, revisions[0]).await?;
+        let mut timing = clients.write(plan, PATIENCE).await?;
+        timing.elapsed += compact_to(&mut channel, revisions[1]).await?.saturating_sub(idle);
+        Ok(timing)
+    }
+
     /// Discards the history, and returns how long that took. A running server's history is not ours
     /// to discard.
     async fn compact(&self, channel: &mut Channel) -> Outcome<Option<Duration>> {
@@ -221,16 +237,20 @@ impl<'a> Contender<'a> {
             return Ok(None);
         }
         // The writes may all have been deletes without effect, and a revision is compacted once.
-        let key = Bytes::from_static(b"\0");
-        channel
-            .call(methods::PUT, &pb::PutRequest { key: key.clone(), ..Default::default() })
-            .await?;
-        let revision =
-            channel.call(methods::RANGE, &get(key)).await?.header.unwrap_or_default().revision;
-        let began = Instant::now();
-        channel.call(methods::COMPACT, &pb::CompactionRequest { revision, physical: true }).await?;
-        Ok(Some(began.elapsed()))
+        let revision = new_revision(channel).await?;
+        Ok(Some(compact_to(channel, revision).await?))
     }
+}
+
+async fn new_revision(channel: &mut Channel) -> Result<i64, CallError> {
+    let put = pb::PutRequest { key: Bytes::from_static(b"\0"), ..Default::default() };
+    Ok(channel.call(methods::PUT, &put).await?.header.unwrap_or_default().revision)
+}
+
+async fn compact_to(channel: &mut Channel, revision: i64) -> Result<Duration, CallError> {
+    let began = Instant::now();
+    channel.call(methods::COMPACT, &pb::CompactionRequest { revision, physical: true }).await?;
+    Ok(began.elapsed())
 }
 
 /// Refuses to take a running server near its quota.
