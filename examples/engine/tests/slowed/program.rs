@@ -10,7 +10,7 @@ use engine_api::{Abilities, About, Batch, Durability, Engine, EngineError, Optio
 use engine_api::{Reclaimed, Space, View};
 
 const ABOUT: About = About { name: "slowed", ..quorate_sqlite::ABOUT };
-const PAUSE: Duration = Duration::from_micros(500);
+const PAUSE: Duration = Duration::from_millis(2);
 
 struct Slowed(quorate_sqlite::Sqlite);
 
